@@ -51,7 +51,7 @@ const INPUT_SEQ: &str = "seq BETWEEN 1 AND 1 << 62";
 pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [TableSpec; 102] = [
+pub(super) const TABLES: [TableSpec; 103] = [
     TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
@@ -246,6 +246,7 @@ pub(super) const TABLES: [TableSpec; 102] = [
         advice: "Unfinished operations from the cloud may run again, and updated events may be stored there twice.",
         ..table("uplink_mapping", "cloud ids of uplinks", "json_valid(state)")
     },
+    table("influx_unit", "units of series in InfluxDB", ANY),
     table("influx_point", "points written to InfluxDB", "seq BETWEEN 0 AND 1 << 62 AND part BETWEEN 1 AND 1 << 62"),
     TableSpec {
         recognizes: |values| starts_with(&values[0], "{\"broker\":"),
