@@ -4,6 +4,7 @@ mod addresses;
 mod administration;
 mod bad_days;
 mod cleared_alarms;
+mod daily_totals;
 mod deferred_readings;
 mod deleted_readings;
 mod failing_store;

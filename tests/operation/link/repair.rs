@@ -11,7 +11,7 @@ use crate::cumulocity::uplink::text;
 use crate::delivery::losses::losses;
 use crate::devices::commands::Fan;
 use crate::harness::{Gateway, eventually};
-use crate::rules::{MINUTE_MS, StoppedClock, wait_for_json};
+use crate::rules::{MINUTE_MS, StoppedClock, put_rule, wait_for_json, wait_for_rule};
 use crate::storage::history::select_number;
 
 const FAN: &str = "/tidegate/v1/devices/fan";
@@ -156,6 +156,14 @@ async fn the_centre_keeps_one_history_when_a_device_is_replaced() {
     let centre = Gateway::start().await;
     let mut site = Site::install(&centre, "north", Gateway::builder()).await;
     site.connect(&centre, "").await;
+    // The total must not meet a midnight.
+    let hours_ahead = 12 - jiff::Timestamp::now().as_second() / 3600 % 24;
+    let zone = json!({"timeZone": format!("Etc/GMT{:+}", -hours_ahead)});
+    centre.put("/tidegate/v1/site/settings", &zone).await.expect(200);
+    let values = json!({"used": {"value": "north:device:fan/Count", "increase": "day"}});
+    put_rule(&centre, "today", &json!({"values": values, "when": "used > 9", "then": [{"event": "much"}]}))
+        .await
+        .expect(201);
     site.report_counts(0..2).await;
     site.fan.0.publish("home/spare/values", 1, r#"{"Count":50}"#).await;
     let spare = "/tidegate/v1/devices/north:device:spare";
@@ -169,6 +177,7 @@ async fn the_centre_keeps_one_history_when_a_device_is_replaced() {
     // The counts are 0, 1 and 2, but the step to the new hardware's first one is no consumption.
     let path = "/tidegate/v1/history?value=north:device:fan/Count&step=100y&aggregate=increase";
     wait_for_json(&centre, path, "/rows/0", &json!({"north:device:fan/Count": 1})).await;
+    wait_for_rule(&centre, "today", "/instances/0/values", &json!({"used": 1})).await;
 }
 
 #[tokio::test]

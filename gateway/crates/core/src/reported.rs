@@ -229,6 +229,9 @@ pub trait ValueObserver: Send + Sync {
         deletion: BoxFuture<'a, Result<(), ApiError>>,
     ) -> BoxFuture<'a, Result<(), ApiError>>;
 
+    /// Called at a centre, once it has stored that a device's readings come from other hardware since `time_ms`.
+    fn on_hardware_changed<'a>(&'a self, tenant: &'a Tenant, device: u64, time_ms: i64) -> BoxFuture<'a, ()>;
+
     /// The names of the device's values that commands can set.
     fn settable_names<'a>(&'a self, tenant: &'a Tenant, device: u64) -> BoxFuture<'a, Result<Vec<String>, ApiError>>;
 

@@ -298,3 +298,16 @@ impl DeletedReadings<'_> {
         &*address.value == self.value && self.addresses.iter().any(|own| &**own == device)
     }
 }
+
+/// A device whose readings come from other hardware since `time_ms`.
+#[derive(Debug)]
+pub(crate) struct HardwareChange {
+    pub(crate) addresses: Vec<Name>,
+    pub(crate) time_ms: i64,
+}
+
+impl HardwareChange {
+    pub(super) fn affects(&self, value: &ValueRef, instance: &Name) -> bool {
+        self.addresses.contains(if value.is_wildcard() { instance } else { &value.device })
+    }
+}

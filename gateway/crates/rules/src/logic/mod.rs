@@ -15,6 +15,7 @@
 mod actions;
 mod batch;
 mod cleared_alarms;
+mod counted_totals;
 mod engine;
 mod evaluator;
 mod failing_store;
@@ -41,12 +42,13 @@ mod totals;
 mod triggers;
 mod values;
 
+pub(crate) use self::counted_totals::{CountedTotals, HardwareChange};
 pub(crate) use self::engine::{RuleEngine, StateChange};
 pub(crate) use self::evaluator::SandboxEvaluator;
 pub(crate) use self::firing::{Cause, DeliveryOptions, Effect, Firing, alarm_owner};
 pub(crate) use self::index::InstanceKey;
 pub(crate) use self::input::{
-    ClearedAlarm, CommandFailure, CommandResult, DeletedReadings, Event, FinishedCommand, Freshness,
+    ClearedAlarm, CommandFailure, CommandResult, DeletedReadings, Event, FinishedCommand, Freshness, HardwareChange,
     MAX_CURRENT_DELAY_MS, QualityReport, Report, TargetTraits, TimedEvent,
 };
 pub use self::reconciler::DesiredStatus;

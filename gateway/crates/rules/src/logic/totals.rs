@@ -94,6 +94,10 @@ impl DailyTotal {
         source.derivation == derivation && source.address == self.address
     }
 
+    pub(super) fn counts_the_same_as(&self, other: &Self) -> bool {
+        self.address == other.address && self.last_ms.is_some() == other.last_ms.is_some()
+    }
+
     /// Takes what is not stored from the value's current reading, which has been counted already.
     pub(super) fn resume(&mut self, reading: TotalReading<'_>) {
         if let Some(counter) = &mut self.counter {

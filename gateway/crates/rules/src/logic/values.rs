@@ -6,9 +6,9 @@ use tidegate_base::reading::Quality;
 use tidegate_core::site::Calendar;
 use tidegate_plugin::DeviceValue;
 
-use super::input::{DeletedReadings, Freshness, QualityReport, Report};
+use super::input::{DeletedReadings, Freshness, HardwareChange, QualityReport, Report};
 use super::totals::{DailyTotal, TotalReading};
-use crate::spec::{Derivation, Rule, Trigger, ValueRef, ValueSource};
+use crate::spec::{Derivation, Name, Rule, Trigger, ValueRef, ValueSource};
 
 pub(super) const MINUTE_MS: i64 = 60_000;
 /// Readings for a rate are thinned out to about this many.
@@ -56,6 +56,8 @@ struct Slot {
     interval_ms: i64,
     /// The time of a retained reading is only that of its arrival, so it makes no other reading out of order.
     is_retained: bool,
+    /// The time from which readings will come from other hardware.
+    new_hardware_ms: Option<i64>,
     /// When the source last said that it has no value, unless a reading has followed.
     unavailable_ms: Option<i64>,
     /// When the rule has learned that the value is stale, unless it no longer is.
@@ -102,6 +104,12 @@ impl LatestValues {
             let Some(value) = report.value_of(&source.address, instance) else { continue };
             if !slot.accepts(source, value, report.origin, time_ms) {
                 continue;
+            }
+            if slot.new_hardware_ms.take_if(|change_ms| *change_ms <= time_ms).is_some() {
+                slot.rate_points.clear();
+                if let Some(total) = totals.iter_mut().find(|total| total.belongs_to(source)) {
+                    total.restart_counter(calendar);
+                }
             }
             match (source.derivation, as_number(value)) {
                 (Derivation::Latest, _) => {}
@@ -277,6 +285,19 @@ impl LatestValues {
         }
         for total in totals.iter_mut().filter(|total| is_replaced(&total.address)) {
             total.restart_counter(calendar);
+        }
+    }
+
+    pub(super) fn expect_new_hardware(&mut self, rule: &Rule, instance: &Name, change: &HardwareChange) {
+        for (slot, source) in self.0.iter_mut().zip(&rule.sources) {
+            if !change.affects(&source.address, instance) {
+                continue;
+            }
+            if slot.time_ms < change.time_ms {
+                slot.new_hardware_ms = Some(change.time_ms);
+            } else {
+                slot.rate_points.retain(|(time_ms, _)| *time_ms >= change.time_ms);
+            }
         }
     }
 

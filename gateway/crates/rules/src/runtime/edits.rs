@@ -17,6 +17,7 @@ use tokio::sync::oneshot;
 use super::rule_set::{Definition, RuleSet, load_plugin};
 use super::tenant::{PublishedRules, StepState, TenantRules, own_request};
 use super::uncommitted::ControlledValues;
+use crate::logic::CountedTotals;
 use crate::spec::{Name, Rule, RuleSpec};
 
 /// Changes of a tenant's rules and site settings that take effect together.
@@ -77,12 +78,13 @@ impl TenantRules {
         self.reserve(&before, &after, changed).await?;
         // New rules start from the stored values, and are not shown the readings that the old rules have seen.
         self.context.app.deferred_data.commit(self.tenant()).await;
+        let totals = self.count_new_totals([&before, &after], changed).await;
         // Pausing an input waits for its readings, which need the lock.
         let mut result = others.pause().await;
         let mut steps = self.steps.lock().await;
         let (activation, activated) = oneshot::channel();
         if result.is_ok() {
-            result = self.commit_edit(&mut steps, [&before, &after], changed, others, activated).await;
+            result = self.commit_edit(&mut steps, [&before, &after], changed, &totals, others, activated).await;
         }
         others.finish(result.is_ok());
         drop(activation);
@@ -121,6 +123,7 @@ impl TenantRules {
         steps: &mut StepState,
         [before, after]: [&RuleSet; 2],
         changed: &[Name],
+        totals: &[CountedTotals],
         others: &mut dyn PreparedChange,
         activated: oneshot::Receiver<()>,
     ) -> Result<(), ApiError> {
@@ -135,6 +138,9 @@ impl TenantRules {
         live.unsaved = None;
         steps.controlled = ControlledValues::default();
         live.edit(before, after, changed, &steps.outage).await?;
+        for counted in totals {
+            live.engine.adopt_totals(counted, None);
+        }
         // This precedes the commit, so that a restart does not find the "on" of a rule that is gone.
         let ended = changed.iter().filter(|name| !live.engine.has_rule(name));
         for rule in ended.filter_map(|name| before.definitions.get(name)?.active()) {

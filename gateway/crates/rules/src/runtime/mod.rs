@@ -24,6 +24,7 @@
 mod actions;
 mod context;
 mod current_values;
+mod daily_totals;
 mod deletions;
 mod devices;
 mod edits;

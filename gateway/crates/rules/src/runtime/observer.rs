@@ -129,6 +129,16 @@ impl ValueObserver for Rules {
         self.forget_deleted_measurements(tenant, source, deletion).boxed()
     }
 
+    fn on_hardware_changed<'a>(&'a self, tenant: &'a Tenant, device: u64, time_ms: i64) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            if let Some(rules) = self.of_tenant(tenant)
+                && let Err(error) = rules.follow_hardware_change(device, time_ms).await
+            {
+                tracing::warn!(%error, device, "rules cannot start new baselines for a replaced device");
+            }
+        })
+    }
+
     fn settable_names<'a>(&'a self, tenant: &'a Tenant, device: u64) -> BoxFuture<'a, Result<Vec<String>, ApiError>> {
         Box::pin(async move {
             let routes = self.context.inputs.settables(tenant, device).await?;

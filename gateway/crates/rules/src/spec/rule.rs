@@ -156,6 +156,24 @@ impl Rule {
         Ok(())
     }
 
+    /// The rule without all but its daily totals, so that it only counts.
+    pub(crate) fn into_totals(mut self) -> Self {
+        self.sources.retain(ValueSource::is_daily);
+        Self {
+            trigger: Trigger::Manual,
+            plugin: None,
+            when: None,
+            until: None,
+            reads_clock: false,
+            on_unknown: None,
+            repeat_ms: None,
+            override_ms: None,
+            actions: Vec::new(),
+            expressions: Vec::new(),
+            ..self
+        }
+    }
+
     /// Each alias with its value.
     pub fn reads(&self) -> impl Iterator<Item = (&str, &ValueRef)> {
         self.sources.iter().map(|source| (&*source.alias, &source.address))

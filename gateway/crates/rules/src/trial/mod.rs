@@ -15,6 +15,7 @@ mod quality;
 mod report;
 mod sample;
 mod simulation;
+mod totals;
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -41,6 +42,7 @@ use self::report::RuleTrialReport;
 pub use self::report::TrialFindings;
 use self::sample::{Period, SampleSource};
 use self::simulation::Simulation;
+pub(crate) use self::totals::count_today;
 use super::logic::{Limits, RuleEngine, SandboxEvaluator};
 use super::spec::Rule;
 

@@ -15,7 +15,7 @@ use tidegate_store::StoreError;
 use super::quality::TrialQuality;
 use super::report::RuleTrialReport;
 use super::sample::SampleSource;
-use crate::logic::{Cause, Event, Freshness, Report, RuleEngine, SandboxEvaluator, TimedEvent};
+use crate::logic::{Cause, CountedTotals, Event, Freshness, Report, RuleEngine, SandboxEvaluator, TimedEvent};
 use crate::spec::{Rule, Trigger};
 
 /// The most reports in a step, and about the most timers.
@@ -206,6 +206,10 @@ impl Simulation {
             self.inputs.push(TimedEvent { at_ms, event: Event::Report(report) });
         }
         device_count
+    }
+
+    pub(super) fn into_totals(self) -> CountedTotals {
+        self.engine.counted_totals(&self.rule.name)
     }
 
     pub(super) fn into_report(mut self) -> RuleTrialReport {

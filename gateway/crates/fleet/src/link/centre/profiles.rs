@@ -10,7 +10,7 @@ use serde_json::json;
 use tidegate_base::message::Tenant;
 use tidegate_base::text::shorten;
 use tidegate_core::devices::descriptions::{MAX_DESCRIBED_VALUES, describe_statement};
-use tidegate_core::devices::hardware_changes::HARDWARE_CHANGES_FIELD;
+use tidegate_core::devices::hardware_changes::{self, HARDWARE_CHANGES_FIELD};
 use tidegate_core::devices::managed_object::RETIRED_TYPE;
 use tidegate_core::error::ApiError;
 use tidegate_core::mixed_batch::{BatchOrigin, ParsedObject, store_objects};
@@ -115,6 +115,8 @@ impl Centre {
         let mut refusals = Refusals::new();
         let mut updates = Vec::new();
         let mut statements = Vec::new();
+        let mut replacements = Vec::new();
+        let app = &self.sites.app;
         for (profile, device) in profiles.into_iter().zip(devices) {
             let device = match self.admit_profile(sender, device, &profile).await {
                 Ok(device) => device,
@@ -132,14 +134,24 @@ impl Centre {
             }
             if stored.is_none_or(|stored| stored.patch != patch) {
                 updates.push((device, ParsedObject::Update(patch.clone())));
+                if let Some(&time_ms) = profile.hardware_changes.last()
+                    && !hardware_changes::load(app, &sender.site.tenant, device).await?.contains(&time_ms)
+                {
+                    replacements.push((device, time_ms));
+                }
             }
             statements.extend(profile_statements(device, profile, patch));
         }
         if !statements.is_empty() {
-            let (app, caller) = (&self.sites.app, &self.sites.caller);
+            let caller = &self.sites.caller;
             let change = Change::writing_rows(statements);
             let now_ms = app.clock.now_ms();
             store_objects(app, caller, updates, &mut Vec::new(), change, BatchOrigin::Posted, now_ms).await?;
+        }
+        if let Some(observer) = app.observer() {
+            for (device, time_ms) in replacements {
+                observer.on_hardware_changed(&sender.site.tenant, device, time_ms).await;
+            }
         }
         Ok(refusals)
     }

@@ -4,7 +4,7 @@ use serde_json::json;
 use tidegate_core::reported::OwnedReading;
 
 use super::site::{DAY, Site, ms, report};
-use crate::logic::{Event, Freshness, HardwareSwap, Report};
+use crate::logic::{Event, Freshness, HardwareChange, HardwareSwap, Report};
 
 const INTEGRAL: &str = "values.e = { value = 'a/w', integrate = 'day' }; on = 'e'; then = [{ event = '{e}' }]";
 
@@ -58,6 +58,15 @@ fn a_replaced_meter_starts_a_new_baseline() {
         site.read("meter/energy", &[(5, baseline), (6, baseline + 2), (7, baseline + 4), (8, baseline + 5)]);
         assert_eq!(site.status(8, "energy")["instances"][0]["values"]["used"], 9, "{baseline}");
     }
+}
+
+#[test]
+fn a_replacement_that_is_known_before_the_last_old_readings_starts_its_baseline_on_time() {
+    let mut site = Site::from_guide(&["energy"]);
+    site.read("meter/energy", &[(0, 500)]);
+    site.engine.expect_new_hardware(&HardwareChange { addresses: vec!["meter".into()], time_ms: ms(2) + 1 });
+    site.read("meter/energy", &[(1, 502), (2, 504), (5, 9000), (6, 9002), (7, 9004), (8, 9005)]);
+    assert_eq!(site.status(8, "energy")["instances"][0]["values"]["used"], 9);
 }
 
 #[test]
