@@ -25,6 +25,7 @@ mod restarts;
 mod safety_checks;
 mod scenes;
 mod trials;
+pub(crate) mod units;
 
 use std::fs;
 use std::time::{Duration, Instant};

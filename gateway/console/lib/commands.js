@@ -5,7 +5,10 @@ import { input, select } from "./form.js";
 import { capitalize } from "./format.js";
 import { badge, toast } from "./ui.js";
 
-/** @typedef {{kind: string, min?: number, max?: number, step?: number, unit?: string, choices?: string[]}} Settable */
+/**
+ * @typedef {{kind: string, min?: number, max?: number, step?: number, unit?: string, deviceUnit?: string,
+ *   choices?: string[]}} Settable
+ */
 
 /** @type {Record<string, import("./ui.js").Tone>} */
 const TONES = { pending: "warning", confirmed: "good", sent: "good", failed: "bad", unknown: "bad" };
@@ -19,9 +22,10 @@ export function commandBadge(state) {
  * Sets a value, and returns the command.
  * @param {string} url
  * @param {unknown} value
+ * @param {string} [unit] The one beside the number, which the settings may have changed since the page was loaded.
  */
-export async function setValue(url, value) {
-  const command = await request("PUT", url, { json: { value } });
+export async function setValue(url, value, unit) {
+  const command = await request("PUT", url, { json: { value, unit } });
   if (command.recorded === false) {
     toast("The command is sent, but not recorded, because the store is failing or full.", "warning");
   }

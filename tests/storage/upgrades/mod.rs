@@ -3,6 +3,7 @@
 mod inputs;
 mod queues;
 mod retention;
+mod rule_units;
 mod rules;
 mod time_zone;
 

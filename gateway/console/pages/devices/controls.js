@@ -27,13 +27,14 @@ const MAX_VALUE_CHARS = 40;
  * @param {import("../../lib/values.js").Value} described
  * @param {() => unknown} cancel
  */
-function commandStatus({ id, name, value, state, reason, created, deadline, by }, { kind }, described, cancel) {
+function commandStatus({ id, name, value, unit, state, reason, created, deadline, by }, { kind }, described, cancel) {
+  const text = shorten(valueText(value, described), MAX_VALUE_CHARS) + (unit ? ` ${unit}` : "");
   const isPending = state === "pending";
   const author = by.rule ? link(path`#/rules/${by.rule}`, null, ruleLabel(by.rule)) : isolate(by.user ?? by.uplink);
   return h("div", { class: "row", "data-key": id },
     h("span", { role: "status" }, commandBadge(state)),
     h("small", { class: "muted" },
-      isolate(kind === "button" ? "Pressed" : `Set to ${shorten(valueText(value, described), MAX_VALUE_CHARS)}`),
+      isolate(kind === "button" ? "Pressed" : `Set to ${text}`),
       " by ", author, ", ", isPending ? ["expires ", timeAgo(deadline)] : timeAgo(created),
       reason && h("span", { class: "detail" }, capitalize(reason))),
     isPending && button("Cancel", cancel, { small: true, label: `Cancel setting ${name}` }));
@@ -61,7 +62,7 @@ export function controlCard(id, signal) {
     const described = describedValue(device, name);
     const { label, isDiagnostic } = described;
     const control = createControl(label, settable, described, (value) =>
-      setValue(target + path`/values/${name}`, value).then(refresh));
+      setValue(target + path`/values/${name}`, value, settable.unit).then(refresh));
     const status = h("div");
     return {
       isDiagnostic,

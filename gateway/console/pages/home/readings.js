@@ -117,7 +117,7 @@ export function readingView(signal, redraw) {
     const title = `${deviceName(device)}: ${label}`;
     /** @param {unknown} value */
     async function set(value) {
-      const { id } = await setValue(key, value);
+      const { id } = await setValue(key, value, settable?.unit);
       pending.set(key, { url: `${target}/commands/${id}`, title, value });
       redraw();
     }

@@ -13,6 +13,7 @@ import { actionSafetyFields } from "./safety.js";
 import {
   ACTION_TITLES, addressOf, aliasesOf, kindOfAction, mentions, refFields, sourceRef, targetRef, toggledAlias,
 } from "./spec.js";
+import { rememberUnit, unitOf } from "./units.js";
 import { addValue } from "./values.js";
 
 /** @import { FieldSpec, FormModel } from "../../lib/form-model.js" */
@@ -53,7 +54,10 @@ function pickTarget(model, isOn, apply) {
       number: Math.min(Math.max(Number(value) || 0, min ?? -Infinity), max),
       choice: choices.includes(text) ? text : choices[0],
     }[kind] ?? (color && !COLOUR.test(text) ? "#ffffff" : text);
-    model.change(() => apply(refFields("set", ref), to, kind));
+    model.change(() => {
+      if (kind === "number") rememberUnit(model.value.rule, ref);
+      apply(refFields("set", ref), to, kind);
+    });
   });
 }
 
@@ -112,16 +116,19 @@ function operandField(model, action) {
     action.to = ["choice", "text"].includes(kind) ? value : kind === "number" ? Number(value) : parseLiteral(value);
     model.store();
   });
-  const { name, color, unit = settable?.unit } = describedOf(targetRef(action));
+  const { name, color, unit: shownUnit = settable?.unit } = describedOf(targetRef(action));
+  const unit = action.set ? unitOf(model.value.rule, targetRef(action)) : action.unit;
   if (color && COLOUR.test(text)) {
     return field("To", input("", text, { ...attributes, type: "color", class: "devices-colour" }));
   }
-  const { min, max = 0 } = settable ?? {};
+  // The limits are in the unit that the device's page shows.
+  const limits = unit === shownUnit ? settable : undefined;
+  const { min, max = 0 } = limits ?? {};
   // Home shows a lamp's level in percent.
   const scale = unit ?? (name.includes("brightness") && max > 100 && `(${max} is 100 %)`);
   const hint = [min !== undefined && max > min && `${min} to ${max}`, scale].filter(Boolean).join(" ");
   // The gateway knows whether the step is binding.
-  return field("To", valueControl({ ...settable, kind, step: undefined }, text, attributes), hint);
+  return field("To", valueControl({ kind, choices: settable?.choices, min, max: limits?.max }, text, attributes), hint);
 }
 
 /**

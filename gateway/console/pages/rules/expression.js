@@ -4,8 +4,9 @@ import { fill, h, uniqueId } from "../../lib/dom.js";
 import { onEdit } from "../../lib/form-model.js";
 import { input, select, textArea } from "../../lib/form.js";
 import { button, row } from "../../lib/ui.js";
-import { aliasTitle, isText, knownTexts } from "./names.js";
+import { aliasTitle, isText, knownTexts, stateWords } from "./names.js";
 import { aliasesOf, inputAliases, sourceRef } from "./spec.js";
+import { aliasUnit } from "./units.js";
 
 /** @import { FormModel } from "../../lib/form-model.js" */
 /** @typedef {{join: string, left: string, operator: string, right: string}} Term `right` is as the user types it. */
@@ -108,10 +109,22 @@ export function checkLimits({ when = "", until = "" }) {
 }
 
 /**
+ * The words for the on and off of an alias. A rate or a total is a number.
  * @param {any} rule
  * @param {string} name
  */
-const hasText = (rule, name) => rule.values?.[name] && isText(sourceRef(rule.values[name]));
+export function wordsOf(rule, name) {
+  const source = rule.values?.[name];
+  return source && !(source.rate || source.increase || source.integrate) ? stateWords(sourceRef(source)) : [];
+}
+
+/**
+ * Whether an alias gives a text or a word, which is not above or below anything.
+ * @param {any} rule
+ * @param {string} name
+ */
+const hasText = (rule, name) =>
+  rule.values?.[name] && (isText(sourceRef(rule.values[name])) || wordsOf(rule, name).length > 0);
 
 /**
  * @param {Term} term
@@ -134,12 +147,36 @@ function termControls(term, grammar, isJoined, store, rule) {
   const list = uniqueId();
   const suggestions = h("datalist", { id: list });
   const right = input("", term.right, { ...bind("right", "Second value"), required: true, list });
+  const choice = select("", [], "", { ...bind("right", "State"), required: true });
+  const unit = h("span", { class: "rules-unit" });
+
+  /** @param {[string, string][]} words */
+  function offer(words) {
+    choice.hidden = choice.disabled = words.length === 0;
+    if (choice.hidden) return;
+    // A displayed word in an existing rule never matched, and becomes the state that it stands for.
+    const meant = words.find(([, word]) => word.toLowerCase() === term.right.replaceAll('"', "").toLowerCase());
+    if (meant && meant[0] !== term.right && !grammar.names.includes(term.right)) {
+      [term.right] = meant;
+      store();
+    }
+    const others = grammar.names.filter((name) => name !== term.left && wordsOf(rule, name).length > 0);
+    const values = new Set(["", ...words.map(([literal]) => literal), ...others, term.right]);
+    const text = (/** @type {string} */ value) => new Map(words).get(value) ?? aliasTitle(rule, value);
+    fill(choice, [...values].map((value) => h("option", { value, selected: value === term.right }, text(value))));
+  }
 
   function constrain() {
     const takesText = ["==", "!="].includes(term.operator);
+    offer(takesText ? wordsOf(rule, term.left) : []);
+    if (right.value.trim() !== term.right) right.value = term.right;
+    // Another value has its own unit, and a factor has none.
+    const hasUnit = !["", "*", "/"].includes(term.operator) && !grammar.names.includes(term.right);
+    unit.textContent = (hasUnit && aliasUnit(rule, term.left)) || "";
+    unit.hidden = !unit.textContent;
     right.pattern = takesText ? ".*" : ` *(${operandPattern(grammar)}) *`;
     right.title = right.placeholder = takesText ? "on, off, a number or text" : "A number or a value's name";
-    right.hidden = right.disabled = term.operator === "";
+    right.hidden = right.disabled = term.operator === "" || !choice.hidden;
     const source = takesText && rule.values?.[term.left];
     const others = grammar.names.filter((name) => name !== term.left);
     fill(suggestions, [...source ? knownTexts(sourceRef(source)) : [], ...others].map((value) =>
@@ -154,6 +191,8 @@ function termControls(term, grammar, isJoined, store, rule) {
     select("", names, term.left, { ...bind("left", "First value"), class: "rules-wide" }),
     operator,
     right,
+    choice,
+    unit,
     suggestions,
   ];
 }
@@ -184,9 +223,14 @@ export function expressionEditor(model, object, key, { label, grammar: base, opt
 
   function showText() {
     const attributes = { "aria-label": "Expression", class: "mono", required: !optional, ...onEdit(write) };
+    const names = grammar.names.map((name) => {
+      const words = wordsOf(model.value.rule, name);
+      const meaning = words.length > 0 ? `true is ${words[0][1]}` : aliasUnit(model.value.rule, name);
+      return meaning ? `${name} (${meaning})` : name;
+    });
     // An input would drop the line breaks of an expression from a site file.
     fill(content, textArea("", object[key], { rows: 2, ...attributes }),
-      h("small", { class: "muted" }, `JavaScript with the names ${grammar.names.join(", ")}.`));
+      h("small", { class: "muted" }, `JavaScript with the names ${names.join(", ")}.`));
   }
 
   /** @param {Term[]} terms */

@@ -76,6 +76,17 @@ export function isPress(ref) {
 /** @param {ValueRef} ref */
 export const isText = (ref) => isPress(ref) || typeof describedOf(ref).value === "string";
 
+/**
+ * The words that the pages show for on and off, such as Wet and Dry, if the value has its own.
+ * @param {ValueRef} ref
+ * @returns {[literal: string, word: string][]}
+ */
+export function stateWords(ref) {
+  const described = describedOf(ref);
+  if (!described.onLabel || isText(ref)) return [];
+  return [["on", valueText(true, described)], ["off", valueText(false, described)]];
+}
+
 /** @param {ValueRef} ref */
 export function valueLabel({ device: address, value }) {
   const device = devices.get(address);

@@ -15,12 +15,19 @@ export const ACTION_TITLES = {
 };
 
 /**
+ * The units of a rule, with those that its status says it has taken from first readings.
+ * @param {any} rule
+ * @returns {Record<string, string> | undefined}
+ */
+export const unitsOf = (rule) => (rule.status?.units ? { ...rule.units, ...rule.status.units } : rule.units);
+
+/**
  * @param {string} name
  * @param {AbortSignal} [signal]
  */
 export async function loadSpec(name, signal) {
   const rule = await requestExactly("GET", RULES + path`/${name}`, { signal });
-  return { ...rule, name: undefined, self: undefined, status: undefined };
+  return { ...rule, units: unitsOf(rule), name: undefined, self: undefined, status: undefined };
 }
 
 /** @param {any} rule */

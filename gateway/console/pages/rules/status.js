@@ -10,6 +10,7 @@ import { pageOf, pagedTable } from "../../lib/table.js";
 import { badge, button, notice } from "../../lib/ui.js";
 import { aliasTitle, deviceTitle, loadDevices, valueWord, withNames } from "./names.js";
 import { loadSpec, sourceRef } from "./spec.js";
+import { aliasUnit } from "./units.js";
 import { describeEffect } from "./words.js";
 
 /** @type {Record<string, import("../../lib/ui.js").Tone>} */
@@ -84,7 +85,10 @@ export function timerText(timer) {
 export function valueList(rule, values = {}) {
   const entries = Object.entries(values);
   // A firing can be older than the rule's aliases.
-  const word = (/** @type {string} */ alias) => valueWord(sourceRef(rule.values?.[alias] ?? ""), values[alias]);
+  const word = (/** @type {string} */ alias) => [
+    valueWord(sourceRef(rule.values?.[alias] ?? ""), values[alias]),
+    typeof values[alias] === "number" && aliasUnit(rule, alias),
+  ].filter(Boolean).join(" ");
   return entries.length > 0 && h("div", { class: "values" }, entries.map(([alias, value]) => h("span", null,
     h("span", { class: "muted" }, aliasTitle(rule, alias)), " ",
     h("strong", null, value === null ? "unknown" : word(alias)))));

@@ -9,6 +9,7 @@ import { card, muted } from "../../lib/ui.js";
 import { CONDITION, expressionEditor } from "./expression.js";
 import { aliasTitle, isPress, isText } from "./names.js";
 import { aliasesOf, inputAliases, kindOfAction, mentions, sourceRef } from "./spec.js";
+import { withUnits } from "./units.js";
 
 /** @import { FieldSpec, FormModel } from "../../lib/form-model.js" */
 /** @typedef {Record<string, FieldSpec & {only?: string[]}>} TriggerFields `only` lists the triggers that have it. */
@@ -114,12 +115,12 @@ function defaultArrivals(rule) {
 }
 
 /**
- * The rule without the fields of other triggers.
+ * The rule as it is saved: without the fields of other triggers, and with its units.
  * @param {{rule: any, trigger: string}} edited
  * @returns {any}
  */
 export function withTrigger({ rule, trigger }) {
-  if (rule.plugin) return rule;
+  if (rule.plugin) return withUnits(rule);
   // Each press sends the same text, so a condition alone would act only on the first.
   if (trigger === "when" && pressAliases(rule).length > 0 && !STATE_FIELDS.some((key) => rule[key])) {
     return withTrigger({ rule: { ...rule, on: undefined }, trigger: "on" });
@@ -134,7 +135,7 @@ export function withTrigger({ rule, trigger }) {
   if (!canBeRun({ rule, trigger })) delete spec.pinned;
   const impliesOn = !rule.when && rule.then?.every((/** @type {any} */ action) => kindOfAction(action) === "store");
   if (trigger === "on" && !impliesOn) spec.on ??= defaultArrivals(rule);
-  return spec;
+  return withUnits(spec);
 }
 
 /** @param {FormModel} model */

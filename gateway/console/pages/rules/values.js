@@ -8,6 +8,7 @@ import { button, card, muted } from "../../lib/ui.js";
 import { aliasTitle, deviceTitle, valueLabel, valueTitle } from "./names.js";
 import { pickValue, pickerField } from "./picker.js";
 import { aliasesOf, refFields, sourceRef } from "./spec.js";
+import { rememberUnit } from "./units.js";
 
 /** @import { FormModel } from "../../lib/form-model.js" */
 
@@ -24,8 +25,10 @@ const USES = [
  * Adds a value to a rule. Its alias has two parts, so it is never a keyword of JavaScript.
  * @param {any} rule
  * @param {import("./spec.js").ValueRef} ref
+ * @param {string} [unit] The one that the user has seen.
  */
-export function addValue(rule, ref) {
+export function addValue(rule, ref, unit) {
+  rememberUnit(rule, ref, unit);
   const parts = [ref.device === "*" ? "device" : deviceTitle(ref.device), valueLabel(ref)];
   const name = parts.map((part) => asciiWords(part).join("_").slice(0, MAX_PART_CHARS)).join("_").toLowerCase()
     .replace(/^[\d_]/, "v$&");
@@ -59,7 +62,10 @@ function valueRow(model, alias) {
   const title = aliasTitle(rule, alias);
   return h("fieldset", { class: "rules-line rules-item", "aria-label": title },
     pickerField("Value", valueTitle(sourceRef(source)),
-      () => pickValue(false, true, (ref) => update(refFields("value", ref)))),
+      () => pickValue(false, true, (ref, _, described) => {
+        rememberUnit(rule, ref, described?.unit);
+        update(refFields("value", ref));
+      })),
     field("Use", select("", USES, use, onEdit(changeUse))),
     use === "rate" && boundFields(model, source, { rate: { label: "Per", required: true } }),
     button("", remove, { icon: "close", kind: "quiet", label: `Remove ${title}` }));
@@ -68,7 +74,8 @@ function valueRow(model, alias) {
 /** @param {FormModel} model */
 export function valuesCard(model) {
   const { rule } = model.value;
-  const add = () => pickValue(false, true, (ref) => model.change(() => addValue(rule, ref)));
+  const add = () =>
+    pickValue(false, true, (ref, _, described) => model.change(() => addValue(rule, ref, described?.unit)));
   const rows = aliasesOf(rule).map((alias) => valueRow(model, alias));
   return card({ title: "Values", actions: button("Add a value", add, { icon: "plus", small: true }) },
     rows.length > 0 ? rows : muted("The readings that the rule uses. A schedule or a scene needs none."));

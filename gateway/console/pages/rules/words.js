@@ -1,11 +1,15 @@
 // Describes a rule in words, with the names of its devices and values.
 
-import { CONDITION } from "./expression.js";
+import { CONDITION, wordsOf } from "./expression.js";
 import { aliasTitle, valueTitle, valueWord } from "./names.js";
 import { aliasesOf, kindOfAction, parseRef, targetRef, toggledAlias, triggerOf } from "./spec.js";
+import { aliasUnit, unitOf } from "./units.js";
 
 /** A quoted text, which stays as it is; a name; or an operator between spaces. */
 const TOKEN = /"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'|(?<![.\w])!?[A-Za-z_]\w*|(?<= )(?:[<>=!]=?|&&|\|\|)(?= )/g;
+/** An alias that is compared with a number, or with on or off, and with nothing more. */
+const COMPARISON = /(?<=^|&& |\|\| )([A-Za-z_]\w*) ([<>]=?|[=!]=) (-?[\d.]+|true|false)(?=$| &&| \|\|)/;
+const COMPARISON_OR_TOKEN = new RegExp(`${COMPARISON.source}|${TOKEN.source}`, "g");
 const OPERATOR_WORDS = new Map([...CONDITION.operators, ["&&", "and"], ["||", "or"]]);
 
 /**
@@ -13,7 +17,13 @@ const OPERATOR_WORDS = new Map([...CONDITION.operators, ["&&", "and"], ["||", "o
  * @param {any} rule
  */
 function describeExpression(source, rule) {
-  return source.replace(TOKEN, (token) => {
+  return source.replace(COMPARISON_OR_TOKEN, (token, name, operator, operand) => {
+    if (name) {
+      const isState = operand === "true" || operand === "false";
+      const word = isState && wordsOf(rule, name)[operand === "true" ? 0 : 1]?.[1];
+      const right = [word || operand, !isState && aliasUnit(rule, name)].filter(Boolean).join(" ");
+      return `${aliasTitle(rule, name)} ${OPERATOR_WORDS.get(operator)} ${right}`;
+    }
     const alias = token.replace(/^!/, "");
     if (!aliasesOf(rule).includes(alias)) return OPERATOR_WORDS.get(token) ?? token;
     return (alias === token ? "" : "not ") + aliasTitle(rule, alias);
@@ -68,7 +78,8 @@ export function describeAction(action, rule) {
   const ref = kind === "set" || kind === "store" ? targetRef(action) : undefined;
   const computed = toggledAlias(rule, action) ? "the opposite" : compute && describeExpression(compute, rule);
   const value = kind === "publish" ? payload : to ?? computed ?? alarm ?? event ?? "the plugin's value";
-  const text = describeEffect({ kind, target: action[kind], value }, ref);
+  const unit = ref && kind === "set" && typeof to === "number" && unitOf(rule, ref);
+  const text = describeEffect({ kind, target: action[kind], value }, ref) + (unit ? ` ${unit}` : "");
   const upkeep = [enforce && "enforced", refresh && `refreshed every ${refresh}`, lease && `with a lease of ${lease}`];
   return [text, after && `after ${after}`, ...upkeep].filter(Boolean).join(", ");
 }

@@ -11,7 +11,9 @@ use tidegate_base::telemetry::{RefusalReason, RefusedPublication};
 use tidegate_broker::{DurableSubscriber, Handover, Publisher};
 use tidegate_core::App;
 use tidegate_engine::audit::Actor;
-use tidegate_input::command::{CommandAction, CommandIssuer, CommandOptions, CommandRequest, Commands, convert_value};
+use tidegate_input::command::{
+    CommandAction, CommandIssuer, CommandOptions, CommandRequest, Commands, RequestUnit, convert_value,
+};
 use tidegate_plugin::DeviceValue;
 use tidegate_server::mqtt::message::ApplicationMessage;
 use tidegate_store::Statement;
@@ -61,7 +63,13 @@ impl Issuer {
     async fn execute(self, app: Arc<App>, commands: Arc<Commands>, mut waiting: mpsc::Receiver<WaitingCommand>) {
         while let Some(WaitingCommand { topic, action, .. }) = self.next_command(&mut waiting).await {
             let origin = CommandIssuer::Uplink(self.output.clone());
-            let request = CommandRequest { action, timeout_ms: None, origin, options: CommandOptions::default() };
+            let request = CommandRequest {
+                action,
+                unit: RequestUnit::Shown,
+                timeout_ms: None,
+                origin,
+                options: CommandOptions::default(),
+            };
             let actor = Actor::output(&self.tenant, &self.output, None);
             if let Err(error) = app.audited(actor, commands.set(&self.tenant, request)).await {
                 self.refuse(&topic, b"", &error.message);

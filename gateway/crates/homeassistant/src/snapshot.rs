@@ -223,7 +223,8 @@ impl SnapshotReader<'_> {
         let mut routes = Vec::new();
         // Only the address counts, because a device can give itself further external ids.
         if self.config.sets_values_of(|address| address == device.address || address == format!("id:{}", device.id)) {
-            routes = self.context.inputs.settables(self.tenant, device.id).await?;
+            let shown = self.context.inputs.shown_settables(self.tenant, device.id).await?;
+            routes = shown.into_iter().map(|shown| shown.route).collect();
         }
         let mut values = BTreeMap::<String, (Option<_>, Option<_>)>::new();
         for value in found {

@@ -28,6 +28,9 @@ pub(super) struct SetArgs {
     /// on, off, a number or a text; to press a button, use on
     #[arg(allow_negative_numbers = true)]
     value: String,
+    /// The unit of a number, if it is not the one that `tidegate device show` has
+    #[arg(long)]
+    unit: Option<String>,
     /// How long the gateway tries, such as 90s or 2h
     #[arg(long, value_name = "DURATION")]
     timeout: Option<String>,
@@ -49,7 +52,11 @@ pub(super) async fn set(client: &GatewayClient, args: &SetArgs) -> anyhow::Resul
     let device = &args.target.device;
     let path = format!("{}/values/{}", device_path(device), encode_path_segment(&args.name));
     // The gateway converts the text, because it knows the kind of the value.
-    let request = NewCommand { value: DeviceValue::Text(args.value.as_str().into()), timeout: args.timeout.clone() };
+    let request = NewCommand {
+        value: DeviceValue::Text(args.value.as_str().into()),
+        unit: args.unit.clone(),
+        timeout: args.timeout.clone(),
+    };
     let mut response = client.put(&path, &request).await?;
     let CommandView { id, recorded, .. } = decode(&response)?;
     if recorded == Some(false) {
@@ -59,8 +66,10 @@ pub(super) async fn set(client: &GatewayClient, args: &SetArgs) -> anyhow::Resul
         let finished = wait_for_result(client, device, &id).await;
         response = finished.with_context(|| format!("command {id} was accepted, and may still be sent"))?;
     }
-    let CommandView { state, reason, .. } = decode(&response)?;
-    let summary = format!("{device}/{} = {}: {state}", args.name, args.value);
+    let CommandView { state, reason, value, unit, .. } = decode(&response)?;
+    // A converted number is rounded to the device's step.
+    let value = unit.map_or_else(|| args.value.clone(), |unit| format!("{value} {unit}"));
+    let summary = format!("{device}/{} = {value}: {state}", args.name);
     if args.target.json {
         print(&[response])?;
     }
@@ -107,7 +116,7 @@ fn row(command: &CommandView) -> Vec<String> {
         command.id.clone(),
         command.created.clone(),
         command.name.clone(),
-        cell(&json!(command.value)),
+        cell(&json!(command.value)) + &command.unit.as_ref().map(|unit| format!(" {unit}")).unwrap_or_default(),
         command.state.to_string(),
         command.by.iter().map(|(kind, name)| [kind.as_str(), name.as_str()].join(" ")).collect(),
         optional_cell(command.reason.as_ref()),

@@ -136,6 +136,7 @@ fn accepted_values(settable: &SettableValue) -> String {
                     parts.push(format!("{name} {number}"));
                 }
             }
+            parts.extend(settable.unit.as_ref().map(|unit| format!("in {unit}")));
             parts.join(", ")
         }
     }

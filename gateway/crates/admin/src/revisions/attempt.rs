@@ -11,6 +11,7 @@ use tidegate_core::error::ApiError;
 use tidegate_core::reported::{TARGET_UNCONFIRMED, TargetLossPolicy};
 use tidegate_engine::audit::{self, Actor};
 use tidegate_fleet::rollouts::{AttemptState, Manifest, RevisionFiles, RevisionOffer};
+use tidegate_rules::spec::REPORTED_UNIT;
 use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_server::http::open_enum::OpenEnum;
 
@@ -20,7 +21,7 @@ use crate::AdminState;
 use crate::site_file::field_errors::DocumentError;
 use crate::site_file::revision_steps::{
     DataPolicy, ItemHashes, ItemName, ItemNames, RevisionStep, mark_legacy_inputs, mark_legacy_tables, outline,
-    snapshot,
+    set_default_rule_unit, snapshot,
 };
 use crate::site_file::source::{SiteFile, TomlFile};
 use crate::site_file::{ItemKind, SiteFileReport, file_hash};
@@ -150,6 +151,7 @@ impl Rendered {
         let is_legacy = is_legacy_version(&self.version);
         if is_legacy {
             mark_legacy_tables(&mut document);
+            set_default_rule_unit(&mut document, REPORTED_UNIT);
             mark_legacy_inputs(&mut document);
         }
         RevisionStep {

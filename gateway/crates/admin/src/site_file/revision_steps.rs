@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
 use tidegate_core::reported::TargetLossPolicy;
+use tidegate_rules::spec::REPORTED_UNIT;
 use tidegate_server::access::{DEFAULT_TENANT, Roles};
 use tidegate_server::http::caller::Caller;
 
@@ -19,6 +20,7 @@ use super::journal::ApplyOptions;
 pub(crate) use super::plan::DataPolicy;
 pub(crate) use super::plan::ItemNames;
 use super::plugins::PluginForm;
+pub(crate) use super::rules::set_default_rule_unit;
 use super::secrets::SecretForm;
 pub(crate) use super::tables::mark_legacy_tables;
 use super::{ShortHash, SiteFileReport, apply};
@@ -54,6 +56,10 @@ impl ItemHashes {
             };
             for fields in tables.iter_mut().filter_map(Value::as_object_mut) {
                 fields.retain(|name, _| !["enabled", "paused"].contains(&name.as_str()));
+                // An upgrade has given these to a rule, which is no change at the site.
+                if fields.get("units") == Some(&json!({"*": REPORTED_UNIT})) {
+                    fields.remove("units");
+                }
             }
             item
         })
@@ -125,6 +131,8 @@ pub(crate) async fn snapshot(app: &AdminState) -> Result<Value, ApiError> {
     for fields in tables.filter_map(|(_, table)| table.as_object_mut()) {
         fields.entry("legacy").or_insert(false.into());
     }
+    // Likewise for the units of a rule.
+    set_default_rule_unit(&mut document, "");
     super::input_naming::prevent_inheritance(&mut document);
     Ok(document)
 }

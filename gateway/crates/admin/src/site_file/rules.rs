@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use tidegate_base::message::Tenant;
+use tidegate_core::devices::settings::DeviceSettings;
 use tidegate_core::error::ApiError;
 use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_plugin::World;
@@ -20,6 +21,7 @@ use super::plugin_refs::{PluginCatalog, PluginLabels};
 use super::settings;
 use crate::AdminState;
 use crate::api::rules::range_checks::ValueRanges;
+use crate::api::rules::units::UnitResolver;
 use crate::api::rules::validation::{Candidate, RuleValidator, parse_rule};
 
 const KIND: ItemKind = ItemKind::Rule;
@@ -44,8 +46,9 @@ pub(super) async fn plan_and_prune(
     let remaining = app.rules.list(tenant).into_iter().collect();
     let capacity = app.rules.remaining_capacity(tenant);
     let mut plan = RulePlan { remaining, capacity, ..RulePlan::default() };
+    let mut units = UnitResolver::for_site_file(app, tenant, planned_settings(planner));
     for item in items {
-        plan.add(planner, item, catalog).await?;
+        plan.add(planner, item, catalog, &mut units).await?;
         consume_budget().await;
     }
     plan.prune(planner);
@@ -61,6 +64,17 @@ pub(super) async fn plan_and_prune(
         validator.check_for_storing(&plan.candidates, &kept, commands, ranges).await?;
     }
     Ok(())
+}
+
+/// The settings that devices will have, by address.
+fn planned_settings(planner: &Planner<'_>) -> BTreeMap<String, Arc<DeviceSettings>> {
+    let edit = &planner.control.device_settings;
+    let mut settings = planner.app.device_settings.list(planner.tenant);
+    for address in edit.deletions.iter().chain(edit.puts.iter().flat_map(|(target, _)| &target.replaced)) {
+        settings.remove(address);
+    }
+    settings.extend(edit.puts.iter().map(|(target, new)| (target.address.clone(), Arc::new(new.clone()))));
+    settings
 }
 
 fn check_size(planner: &mut Planner<'_>) {
@@ -83,6 +97,7 @@ impl RulePlan {
         planner: &mut Planner<'_>,
         mut item: SiteFileItem,
         catalog: &PluginCatalog,
+        units: &mut UnitResolver<'_>,
     ) -> Result<(), ApiError> {
         let stored = self.remaining.remove(item.name.as_str());
         if stored.is_none() {
@@ -100,7 +115,11 @@ impl RulePlan {
         if let Some(plugin) = plugin.as_ref().filter(|plugin| Some(plugin.canonical()) != stored_plugin) {
             catalog.check_ref(planner, World::Rule, plugin).await?;
         }
-        let Some((spec, rule)) = parse(planner, &item) else { return Ok(()) };
+        let Some((mut spec, mut rule)) = parse(planner, &item) else { return Ok(()) };
+        if let Err(error) = units.complete(&mut spec, &mut rule).await? {
+            planner.errors.add_invalid(&item.path, error);
+            return Ok(());
+        }
         let current = stored.map(|stored| render(&stored, stored_plugin));
         let desired = render(&spec, plugin.as_ref().map(PlannedPluginRef::canonical));
         let change = planner.compare(KIND, &item.name, current.as_ref(), &desired);
@@ -144,6 +163,16 @@ fn parse(planner: &mut Planner<'_>, SiteFileItem { name, path, fields }: &SiteFi
         return None;
     }
     parse_rule(name, &to_text(fields)).map_err(|error| planner.errors.add_invalid(path, error)).ok()
+}
+
+/// Gives each rule of a site file this unit for the values that its `units` lack.
+pub(crate) fn set_default_rule_unit(document: &mut Value, unit: &str) {
+    let rules = document.get_mut("rules").and_then(Value::as_object_mut).into_iter().flatten();
+    for fields in rules.filter_map(|(_, rule)| rule.as_object_mut()) {
+        if let Some(units) = fields.entry("units").or_insert_with(|| json!({})).as_object_mut() {
+            units.entry("*").or_insert_with(|| unit.into());
+        }
+    }
 }
 
 pub(super) fn export(app: &AdminState, tenant: &Tenant, labels: &PluginLabels) -> Vec<(String, Fields)> {

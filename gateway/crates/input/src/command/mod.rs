@@ -45,6 +45,7 @@ mod staging;
 mod startup;
 #[cfg(test)]
 mod tests;
+mod units;
 mod values;
 
 use std::collections::BTreeSet;
@@ -74,6 +75,7 @@ use self::outbox::Outbox;
 pub use self::record::{CommandView, PendingValue};
 pub use self::route_loss::{ClosedTargets, CommandTarget, InputLoss, RouteLoss, RouteOutlook};
 pub use self::staging::{StagedCommands, convert_value};
+pub use self::units::{NumberUnits, RequestUnit, ShownSettable};
 use crate::Inputs;
 
 const TENANT_DELETED: &str = "the tenant was deleted";

@@ -9,6 +9,8 @@ use tidegate_store::{Statement, Value};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use super::units::RequestUnit;
+
 /// A week, which is enough for a LoRaWAN device that listens once a day.
 pub const MAX_TIMEOUT_MS: i64 = 7 * 86_400_000;
 /// Reasons can quote plugins and devices.
@@ -23,6 +25,8 @@ const CHANGED_AT_DEVICE: &str = "the value was changed at the device";
 pub struct CommandRequest {
     /// What to set or publish.
     pub action: CommandAction,
+    /// The unit of a number to set.
+    pub unit: RequestUnit,
     /// The default is the timeout that the decoder has declared, or else `commands.timeout_seconds`.
     pub timeout_ms: Option<i64>,
     /// Who asks for it.
@@ -239,7 +243,7 @@ impl SendPolicy {
 pub(super) struct CommandBody {
     /// As it was requested.
     pub(super) action: CommandAction,
-    /// The value in the kind that the device takes. Buttons and publications have none.
+    /// The value in the kind and unit that the device takes. Buttons and publications have none.
     pub(super) value: Option<DeviceValue>,
     /// The input that sends it. A publication has none.
     pub(super) input: Option<String>,
@@ -250,6 +254,9 @@ pub(super) struct CommandBody {
     /// Copied from the settable value, for the rule.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) step: Option<f64>,
+    /// The step in the unit of the request, if that is not the device's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) requested_step: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) enabled_by: Option<String>,
     #[serde(skip)]
@@ -338,7 +345,7 @@ impl Command {
             was_overridden: outcome.is_overridden(),
             needs_read_back,
             has_lost_link: policy.is_for_site,
-            step: self.body.step,
+            step: self.body.requested_step.or(self.body.step),
             enabled_by: self.body.enabled_by.clone(),
             state: outcome.state,
             reason: outcome.reason.clone(),
@@ -393,7 +400,7 @@ pub struct RuleResult {
     pub needs_read_back: bool,
     /// Whether it was for a site, and has ended without an answer from there.
     pub has_lost_link: bool,
-    /// The step of a number.
+    /// The step of a number, in the unit of the request.
     pub step: Option<f64>,
     /// The on/off value that must be on for this value to have an effect.
     pub enabled_by: Option<String>,

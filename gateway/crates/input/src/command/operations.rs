@@ -18,6 +18,7 @@ use tidegate_server::http::request::json_limits;
 use tidegate_store::Statement;
 
 use super::Commands;
+use super::RequestUnit;
 use super::model::{
     Command, CommandAction, CommandIssuer, CommandOptions, CommandOutcome, CommandRequest, CommandState,
     MAX_TIMEOUT_MS, PostedOperation,
@@ -30,20 +31,23 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(8);
 /// The limit on the JSON of a value, which is kept as it was requested. It allows for the longest text with escapes.
 const MAX_VALUE_BYTES: usize = 4096;
 
-/// Parses `{"value", "timeout"}`.
+/// Parses `{"value", "unit", "timeout"}`.
 pub fn parse_set_request(
     fields: &JsonFields<'_>,
     device: u64,
     name: String,
     origin: CommandIssuer,
+    default_unit: RequestUnit,
 ) -> Result<CommandRequest, InvalidInput> {
-    fields.reject_unknown(&["value", "timeout"])?;
+    fields.reject_unknown(&["value", "unit", "timeout"])?;
     let raw = fields.get("value").ok_or_else(|| InvalidInput::new("value", r#"is required, as in {"value":true}"#))?;
     let value = Some(raw).filter(|raw| raw.len() <= MAX_VALUE_BYTES).and_then(|raw| serde_json::from_str(raw).ok());
     let value = value.ok_or_else(|| InvalidInput::new("value", "must be true, false, a number or a short text"))?;
     let timeout_ms = fields.get("timeout").map(parse_timeout).transpose()?;
+    let unit = fields.get("unit").map(|raw| json::string(raw, "unit")).transpose()?;
     Ok(CommandRequest {
         action: CommandAction::Set { device, name, value },
+        unit: unit.map_or(default_unit, |unit| RequestUnit::Named(unit.into_owned())),
         timeout_ms,
         origin,
         options: CommandOptions::default(),
@@ -69,7 +73,7 @@ fn parse_fragment(
     let fields = JsonFields::parse(fragment.as_bytes(), limits)?;
     let name = fields.get("name").ok_or_else(|| InvalidInput::new("name", "is required"))?;
     let name = json::string(name, "name")?.into_owned();
-    parse_set_request(&fields.without(&["name"]), operation.device, name, origin)
+    parse_set_request(&fields.without(&["name"]), operation.device, name, origin, RequestUnit::Device)
 }
 
 /// Keeps the client's fields. A client that repeats a finished operation also copies the gateway's record of it.

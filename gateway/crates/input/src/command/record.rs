@@ -129,6 +129,9 @@ pub struct CommandView {
     pub name: String,
     /// What the value is set to.
     pub value: DeviceValue,
+    /// The unit of `value`, if the device's page shows another than the device takes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unit: Option<String>,
     /// Whether the command has ended, and how.
     pub state: OpenEnum<CommandState>,
     /// Why it did not succeed, or what it waits for.
@@ -158,6 +161,7 @@ impl CommandView {
             id: operation.id.to_string(),
             name,
             value,
+            unit: None,
             state: state.into(),
             reason: failure_reason(operation),
             created: format_ms(operation.created_ms),

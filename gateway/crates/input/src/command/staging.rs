@@ -30,6 +30,7 @@ use super::model::{
 use super::outbox::PendingCommand;
 use super::record::{notification, to_operation};
 use super::route_loss::TARGET_CLOSED;
+use super::units::{ConvertedNumber, RequestUnit, to_device_unit};
 use super::{Commands, SharedOutbox, values};
 use crate::CommandRoute;
 
@@ -78,9 +79,34 @@ impl Commands {
         device: u64,
         name: &str,
         value: Option<&DeviceValue>,
+        unit: &RequestUnit,
     ) -> Result<(), ApiError> {
         let route = self.find_route(tenant, device, name).await?;
-        value.map_or(Ok(()), |value| convert_value(&route.settable, value).map(drop))
+        let Some(value) = value else { return Ok(()) };
+        if self.convert_unit(tenant, device, &route, value, unit).await?.is_none() {
+            convert_value(&route.settable, value)?;
+        }
+        Ok(())
+    }
+
+    /// Returns `None` unless the value is a number in another unit than the device takes.
+    async fn convert_unit(
+        &self,
+        tenant: &Tenant,
+        device: u64,
+        route: &CommandRoute,
+        value: &DeviceValue,
+        unit: &RequestUnit,
+    ) -> Result<Option<ConvertedNumber>, ApiError> {
+        let named = match unit {
+            RequestUnit::Named(unit) => Some(unit),
+            RequestUnit::Shown if self.app.device_settings.of_device(tenant, device).is_some() => None,
+            RequestUnit::Shown | RequestUnit::Device => return Ok(None),
+        };
+        let units = self.inputs.number_units(tenant, device, std::slice::from_ref(route)).await?;
+        let Some(units) = units.into_values().next() else { return Ok(None) };
+        let converted = to_device_unit(&route.settable, value, named.unwrap_or(&units.shown), &units.device);
+        converted.map_err(|reason| ApiError::unprocessable(format!("'{}' {reason}", route.settable.name)))
     }
 
     /// Adds the rows and notifications of commands to `commit`. Takes no object lock, and calls no plugin.
@@ -203,7 +229,7 @@ impl Commands {
         if let CommandAction::Set { device, name, value } = &command.body.action
             && let Some(observer) = self.app.observer()
         {
-            observer.on_manual_set(&command.tenant, *device, name, value);
+            observer.on_manual_set(&command.tenant, *device, name, command.body.value.as_ref().unwrap_or(value));
         }
         let created_ms = command.body.policy.created_ms;
         self.outbox.update(|outbox| outbox.insert(PendingCommand::new(command, permit, start, created_ms)));
@@ -211,7 +237,8 @@ impl Commands {
 
     /// Checks a request, and decides how it is sent.
     pub(super) async fn prepare(&self, tenant: &Tenant, id: u64, request: CommandRequest) -> Result<Command, ApiError> {
-        let CommandRequest { action, timeout_ms, origin, options } = request;
+        let CommandRequest { action, unit, timeout_ms, origin, options } = request;
+        let mut converted = None;
         let (value, route) = match &action {
             CommandAction::Set { device, name, value } => {
                 let route = self.find_route(tenant, *device, name).await?;
@@ -224,7 +251,11 @@ impl Commands {
                 if !options.is_safe && matches!(origin, CommandIssuer::Rule { .. }) && self.is_closed(*device, name) {
                     return Err(ApiError::unprocessable(format!("'{name}' cannot be set: {TARGET_CLOSED}")));
                 }
-                let rounded = options.is_computed.then(|| values::round_to_step(&route.settable.kind, value)).flatten();
+                converted = self.convert_unit(tenant, *device, &route, value, &unit).await?;
+                let rounded = match &converted {
+                    Some(converted) => Some(DeviceValue::Number(converted.number)),
+                    None => options.is_computed.then(|| values::round_to_step(&route.settable.kind, value)).flatten(),
+                };
                 (convert(&route.settable, rounded.as_ref().unwrap_or(value))?, Some(route))
             }
             CommandAction::Publish { .. } => (None, None),
@@ -232,11 +263,23 @@ impl Commands {
         let policy = self.policy(route.as_ref(), value.as_ref(), timeout_ms, options)?;
         let input = route.as_ref().map(|route| route.input_name().to_string());
         let step = match route.as_ref().map(|route| &route.settable.kind) {
-            Some(SettableKind::Number { step, .. }) => *step,
+            Some(SettableKind::Number { step, .. }) => converted.as_ref().map(|converted| converted.step).or(*step),
             _ => None,
         };
         let enabled_by = route.and_then(|route| route.settable.enabled_by);
-        let body = CommandBody { action, value, input, origin, policy, posted: None, step, enabled_by, relay: None };
+        let requested_step = converted.map(|converted| converted.requested_step);
+        let body = CommandBody {
+            action,
+            value,
+            input,
+            origin,
+            policy,
+            posted: None,
+            step,
+            requested_step,
+            enabled_by,
+            relay: None,
+        };
         Ok(Command { id, tenant: tenant.clone(), body })
     }
 

@@ -26,6 +26,7 @@ fn command(id: u64, tenant: &str, action: CommandAction, value: Option<DeviceVal
         policy,
         posted: None,
         step: None,
+        requested_step: None,
         enabled_by: None,
         relay: None,
     };

@@ -54,7 +54,7 @@ pub(super) fn round_to_step(kind: &SettableKind, value: &DeviceValue) -> Option<
     Some(DeviceValue::Number(rounded.min(max.unwrap_or(f64::MAX)) + 0.0))
 }
 
-fn decimals_of(number: f64) -> usize {
+pub(super) fn decimals_of(number: f64) -> usize {
     number.to_string().split_once('.').map_or(0, |(_, fraction)| fraction.len())
 }
 

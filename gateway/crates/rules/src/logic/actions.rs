@@ -77,7 +77,9 @@ impl InstanceStep<'_> {
         Ok(match &action.kind {
             ActionKind::Set { target, to } => {
                 let to = self.operand(to, chosen)?;
-                Effect::Set { target: target.for_instance(instance), options: options(&to), to, timeout_ms }
+                let unit = self.rule.unit_of(target).filter(|_| !matches!(to, DeviceValue::OnOff(_)));
+                let unit = unit.map(ToString::to_string);
+                Effect::Set { target: target.for_instance(instance), options: options(&to), to, unit, timeout_ms }
             }
             ActionKind::Store { target, to, unit } => {
                 let target = target.for_instance(instance);

@@ -18,6 +18,7 @@ use super::instance::next_multiple;
 use super::state::InstanceState;
 use super::totals::DailyTotal;
 use super::triggers::Stimulus;
+use super::units::convert;
 use super::values::{LatestValues, MINUTE_MS};
 use crate::spec::{Name, Trigger, ValueRef};
 
@@ -85,7 +86,7 @@ impl RuleEngine {
     }
 
     /// Notifies the instances with `manualOverride` of a `set` of their target.
-    fn announce_set(&mut self, target: &ValueRef, to: &DeviceValue, timeout_ms: Option<i64>) {
+    fn announce_set(&mut self, target: &ValueRef, to: &DeviceValue, unit: Option<&str>, timeout_ms: Option<i64>) {
         self.environment.reconciler.on_rule_set(target, to);
         let mut watchers = Vec::new();
         for (rule, is_wildcard) in self.index.get(&target.device, &target.value) {
@@ -95,7 +96,10 @@ impl RuleEngine {
             }
         }
         for watcher in watchers {
-            self.step(&watcher, &[], |step| step.expect_command(target, to, timeout_ms));
+            let Some(to) = convert(to, unit, self.rules[&watcher.rule].rule.unit_of(target).map(|own| &**own)) else {
+                continue;
+            };
+            self.step(&watcher, &[], |step| step.expect_command(target, &to, timeout_ms));
         }
     }
 }
@@ -178,6 +182,7 @@ impl<E: Evaluator> EventBatch<'_, E> {
         let environment = &self.engine.environment;
         let running = &self.engine.rules[rule];
         let rule = &running.rule;
+        let report = &*report.in_units_of(rule);
         let mut prefetch_instance = |name: &Name| {
             if rule.expressions().is_empty() || self.cache.is_full() {
                 return;
@@ -292,7 +297,9 @@ impl<E: Evaluator> EventBatch<'_, E> {
 
     async fn deliver(&mut self, report: &Report, chain_length: usize, chained: &mut VecDeque<ChainedValue>) {
         for (rule, is_wildcard) in report.find_rules(&self.engine.index) {
+            let report = &*self.engine.convert_for(&rule, report);
             for key in self.engine.instances_for(&rule, is_wildcard, report) {
+                self.engine.save_first_units(&key);
                 if let Some(stimulus) = self.engine.step(&key, &[], |step| step.observe(report)).flatten() {
                     self.evaluate(&key, stimulus).await;
                     self.follow_firings(chain_length, chained);
@@ -339,9 +346,12 @@ impl<E: Evaluator> EventBatch<'_, E> {
             let time_ms = firing.time_ms;
             for effect in firing.effects.clone() {
                 match effect {
-                    Effect::Set { target, to, timeout_ms, .. } => engine.announce_set(&target, &to, timeout_ms),
-                    Effect::Store { target: ValueRef { device, value }, to, .. } if engine.wants(&device, &value) => {
-                        let report = Report::new(device, vec![(value, to)], time_ms, Freshness::Live);
+                    Effect::Set { target, to, unit, timeout_ms, .. } => {
+                        engine.announce_set(&target, &to, unit.as_deref(), timeout_ms);
+                    }
+                    Effect::Store { target: ValueRef { device, value }, to, unit } if engine.wants(&device, &value) => {
+                        let report =
+                            Report::new(device, vec![(value, to)], time_ms, Freshness::Live).with_unit(unit.as_deref());
                         chained.push_back(ChainedValue { report, source: key.clone(), chain_length: chain_length + 1 });
                     }
                     _ => {}

@@ -17,6 +17,7 @@ use super::reconciler::{HardwareSwap, Intervention, Reconciler};
 use super::state::InstanceState;
 use super::step::{Environment, InstanceStep, Limits, SharedUsage, StoreCondition};
 use super::totals::DailyTotal;
+use super::units::UnitRecord;
 use super::values::LatestValues;
 use crate::spec::{Name, Rule, ValueRef};
 
@@ -35,6 +36,7 @@ pub(super) struct RunningRule {
     /// The values without `*`, with which the instance for a new device starts.
     pub(crate) common_values: LatestValues,
     pub(crate) common_totals: Vec<DailyTotal>,
+    pub(super) units: UnitRecord,
     /// When a device last got no instance.
     pub(crate) refused_ms: Option<i64>,
     /// Whether the database may lack instances that have fired, because it is a copy or a run has left no record.
@@ -110,6 +112,10 @@ impl RuleEngine {
     /// The next inputs should be the rule's current values, as stored reports.
     pub(crate) fn insert_rule(&mut self, rule: Arc<Rule>, stored: Vec<(Name, Bytes)>, now_ms: i64) {
         self.advance_time(now_ms);
+        let previous = self.rules.get(&rule.name).map(|running| running.rule.clone());
+        if let Some(previous) = &previous {
+            rule.restore_first_units(&previous.first_units());
+        }
         if let Some(running) = self.rules.get_mut(&rule.name).filter(|old| old.rule.fingerprint == rule.fingerprint) {
             running.rule = rule;
             return;
@@ -127,12 +133,28 @@ impl RuleEngine {
         if !rule.has_wildcard() {
             states.entry(Name::default()).or_insert_with(|| (rule.fingerprint, InstanceState::default()));
         }
+        let mut units = UnitRecord::default();
+        for (_, state) in states.values_mut() {
+            rule.restore_first_units(&state.first_units);
+            if !state.first_units.is_empty() {
+                state.first_units = rule.first_units();
+                units.saved_count = units.saved_count.max(state.first_units.len());
+            }
+            // A total is in the unit that its rule had.
+            let is_in_unit = |total: &DailyTotal| {
+                previous
+                    .as_ref()
+                    .is_none_or(|previous| previous.unit_of(&total.address) == rule.unit_of(&total.address))
+            };
+            state.totals.retain(is_in_unit);
+        }
         indexed_values(&rule).for_each(|address| self.index.insert(address, &rule.name));
         let running = RunningRule {
             rule: rule.clone(),
             instances: FastHashMap::default(),
             common_values: LatestValues::new(&rule),
             common_totals: Vec::new(),
+            units,
             refused_ms: None,
             may_have_fired: false,
         };
@@ -160,6 +182,7 @@ impl RuleEngine {
         let mut affected = Vec::new();
         for running in self.rules.values_mut() {
             running.common_values.forget_device(&running.rule, device);
+            running.units.forget_device(device);
             let is_named = running.rule.watches().iter().any(|address| &*address.device == device);
             affected.extend(running.keys((!is_named).then_some(device)));
         }
@@ -385,6 +408,9 @@ impl RuleEngine {
         let running = self.rules.get_mut(&key.rule)?;
         let instance = *running.instances.remove(&key.instance)?;
         self.instance_count -= running.rule.instance_weight();
+        if !instance.state.first_units.is_empty() {
+            running.units.saved_count = 0;
+        }
         self.environment.usage.subtract(&instance.state);
         if let Some(wake_ms) = instance.wake_ms {
             self.timers.remove(&(wake_ms, running.rule.trigger.clock_time(), key.clone()));

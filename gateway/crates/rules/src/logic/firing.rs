@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use tidegate_plugin::DeviceValue;
 
+use super::units::convert;
 use crate::spec::{Action, Branch, Name, Rule, Severity, Upkeep, ValueRef, is_off, name_as_text};
 
 /// The start of the type of a rule's alarms and events.
@@ -75,6 +76,9 @@ pub(crate) enum Effect {
     Set {
         target: ValueRef,
         to: DeviceValue,
+        /// The unit of a number. Without one, it is the device's.
+        #[serde(default, skip_serializing_if = "is_default")]
+        unit: Option<String>,
         timeout_ms: Option<i64>,
         #[serde(default, skip_serializing_if = "is_default")]
         options: DeliveryOptions,
@@ -177,6 +181,19 @@ impl Effect {
         }
     }
 
+    /// The unit of the number that it sets or stores.
+    pub(crate) fn unit(&self) -> Option<&str> {
+        match self {
+            Self::Set { unit, .. } | Self::Store { unit, .. } => unit.as_deref(),
+            _ => None,
+        }
+    }
+
+    /// What it sets, in the unit of another command.
+    pub(super) fn value_in_unit_of(&self, other: &Self) -> Option<DeviceValue> {
+        convert(&self.value()?, self.unit(), other.unit())
+    }
+
     pub(crate) fn options(&self) -> DeliveryOptions {
         match self {
             Self::Set { options, .. } | Self::Publish { options, .. } => *options,
@@ -205,7 +222,8 @@ impl Effect {
     }
 
     pub(super) fn has_same_value(&self, other: &Self) -> bool {
-        self.has_same_target(other) && self.value().zip(other.value()).is_some_and(|(own, other)| own.matches(&other))
+        let values = self.value().zip(other.value_in_unit_of(self));
+        self.has_same_target(other) && values.is_some_and(|(own, other)| own.matches(&other))
     }
 
     /// Whether an instance of `rule` has a command for this target.

@@ -8,6 +8,7 @@ use super::input::{Freshness, Report};
 use super::instance::WatchedTarget;
 use super::reconciler::DesiredValue;
 use super::step::InstanceStep;
+use super::units::convert;
 use super::values::MINUTE_MS;
 use crate::spec::{Name, ValueRef};
 
@@ -37,7 +38,7 @@ impl RuleEngine {
                 continue;
             }
             for key in self.rules[&rule].keys(is_wildcard.then_some(&command.device)) {
-                self.step(&key, &[], |step| step.yield_to(command));
+                self.step(&key, &[], |step| step.yield_to(&command.in_units_of(step.rule)));
             }
         }
     }
@@ -60,7 +61,9 @@ impl InstanceStep<'_> {
             let desired =
                 self.environment.reconciler.table.get(&Target::Value(self.instance.watched[index].target.clone()));
             let pending = desired.filter(|desired| desired.is_pending()).map(|desired| desired.command.clone());
-            if let Some(Effect::Set { target, to, timeout_ms, .. }) = pending {
+            if let Some(Effect::Set { target, to, unit, timeout_ms, .. }) = pending
+                && let Some(to) = convert(&to, unit.as_deref(), self.rule.unit_of(&target).map(|own| &**own))
+            {
                 self.expect_command(&target, &to, timeout_ms);
             }
         }

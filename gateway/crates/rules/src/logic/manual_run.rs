@@ -31,7 +31,8 @@ impl RuleEngine {
             if let Effect::Set { target, to, .. } = &action.effect {
                 let values = vec![(target.value.clone(), to.clone())];
                 let addresses = addresses_of(&target.device, devices);
-                let mut command = Report::new(addresses[0].clone(), values, self.environment.now_ms, Freshness::Live);
+                let mut command = Report::new(addresses[0].clone(), values, self.environment.now_ms, Freshness::Live)
+                    .with_unit(action.effect.unit());
                 command.other_addresses = addresses[1..].to_vec();
                 self.suspend_for(&command, Some(&key.rule));
             }
@@ -114,7 +115,7 @@ impl InstanceStep<'_> {
 
     fn is_already_kept(&self, action: &DelayedAction) -> bool {
         let kept = self.environment.reconciler.kept_by_other(&action.effect, &action.run_addresses, self.key);
-        kept.zip(action.effect.value()).is_some_and(|(kept, value)| kept.matches(&value))
+        kept.is_some_and(|kept| action.effect.value_in_unit_of(&kept.command).is_some_and(|to| kept.matches(&to)))
     }
 
     /// Fails if an action that a user has run would end another rule's `enforce`.

@@ -40,6 +40,7 @@ mod step;
 mod tests;
 mod totals;
 mod triggers;
+mod units;
 mod values;
 
 pub(crate) use self::counted_totals::{CountedTotals, HardwareChange};

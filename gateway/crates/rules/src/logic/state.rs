@@ -8,6 +8,8 @@
 //! Timers are derived from the state and the rule, so an edit of a duration applies to a running timer. A delayed
 //! action is stored with its values, so it outlives an edit of the rule's actions.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -77,6 +79,9 @@ pub(super) struct InstanceState {
     pub(crate) released_failures: Vec<ValueRef>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) totals: Vec<DailyTotal>,
+    /// The units that the rule has taken from first readings. One of its instances keeps them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) first_units: BTreeMap<String, String>,
     /// Base64.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) plugin_state: String,

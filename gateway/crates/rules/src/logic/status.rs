@@ -207,6 +207,9 @@ impl RuleEngine {
         if running.rule.needs_location() && !self.environment.calendar.has_location() {
             return Some("needs the site's latitude and longitude".to_owned());
         }
+        if let Some(problem) = running.units.problem() {
+            return Some(problem.clone());
+        }
         if running.refused_ms.is_some_and(is_recent) {
             return Some("ignores some devices, because there are too many instances (rules.max_instances)".to_owned());
         }

@@ -77,10 +77,19 @@ impl KnownDevices {
         &mut self,
         app: &App,
         tenant: &Tenant,
-        ValueReport { device, time_ms, readings, arrival }: ValueReport,
+        ValueReport { device, time_ms, mut readings, arrival }: ValueReport,
         origin: Freshness,
     ) -> sqlx::Result<Report> {
         let Addresses { usual, others, .. } = self.addresses(app, tenant, device).await?;
+        if let Some(settings) = app.device_settings.of_device(tenant, device) {
+            for reading in &mut readings {
+                let declared = reading.unit.as_deref().unwrap_or_default();
+                let unit = settings.value(&reading.name).unit_of(declared);
+                if unit != declared {
+                    reading.unit = Some(unit.into());
+                }
+            }
+        }
         let max_delay_ms = if arrival.max_delay_ms == u32::MAX { i64::MAX } else { arrival.max_delay_ms.into() };
         let report = Report::new(usual.clone(), Vec::new(), time_for_rules(time_ms, &arrival), origin);
         let clock_error_ms = if let Timing::Corrected { ahead_ms } = arrival.timing { ahead_ms } else { 0 };

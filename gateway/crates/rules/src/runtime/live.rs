@@ -13,7 +13,7 @@ use tidegate_core::reported::{Arrival, ValueReport};
 use tidegate_engine::subscription_plugin_loader::LoadMode;
 use tidegate_engine::writer::WriteError;
 use tidegate_input::command::{CommandAction, CommandState, RuleResult, delete_statements};
-use tidegate_plugin::RuleMode;
+use tidegate_plugin::{DeviceValue, RuleMode};
 use tidegate_store::{PreviousRun, Statement};
 
 use super::actions::StagedActions;
@@ -323,7 +323,8 @@ impl LiveRules {
     pub(super) async fn step(&mut self, set: &RuleSet, actions: &mut StagedActions<'_>) -> Result<(), ApiError> {
         let now_ms = self.sync_clock();
         self.engine.set_limits(limits(&self.context, &self.tenant));
-        for command in mem::take(&mut self.manual_sets) {
+        for mut command in mem::take(&mut self.manual_sets) {
+            self.add_device_units(&mut command).await;
             let command =
                 self.devices.address_report(&self.context.app, &self.tenant, command, Freshness::Live).await?;
             self.events.push(Event::ManualSet(command));
@@ -357,6 +358,18 @@ impl LiveRules {
         self.context.instances.set_used(&self.tenant, instances);
         self.context.timers.set_used(&self.tenant, timers);
         Ok(())
+    }
+
+    /// A person's command has the unit of its device. If that cannot be read, the number counts as it is.
+    async fn add_device_units(&self, command: &mut ValueReport) {
+        let inputs = &self.context.inputs;
+        for reading in command.readings.iter_mut().filter(|it| matches!(it.value, Some(DeviceValue::Number(_)))) {
+            let Ok(Some(route)) = inputs.command_route(&self.tenant, command.device, &reading.name).await else {
+                continue;
+            };
+            let units = inputs.number_units(&self.tenant, command.device, &[route]).await.unwrap_or_default();
+            reading.unit = units.into_values().next().map(|units| units.device.into());
+        }
     }
 
     fn collect_changes(&mut self) {

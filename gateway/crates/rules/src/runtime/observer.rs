@@ -87,7 +87,7 @@ impl ValueObserver for Rules {
                 // These include its availability, and whether a limit is enabled.
                 let needs_all = watch.is_target() && matches!(values, ReportedValues::Discrete(_));
                 let is_wanted = |name: &str| std::mem::take(&mut needs_any) || needs_all || watch.contains(name);
-                reports.extend(values.extract_with_units(device, is_wanted, |name| watch.needs_unit(name)));
+                reports.extend(values.extract_with_units(device, is_wanted, |name| watch.contains(name)));
             }
         }
         merge_by_message(&mut reports);

@@ -1,13 +1,15 @@
 //! Translates between the commands of the rules' logic and those of the outbox.
 
-use tidegate_input::command::{CommandAction, CommandIssuer, CommandOptions, CommandRequest, CommandState, RuleResult};
+use tidegate_input::command::{
+    CommandAction, CommandIssuer, CommandOptions, CommandRequest, CommandState, RequestUnit, RuleResult,
+};
 
 use crate::logic::{
     CommandFailure, CommandResult, DeliveryOptions, Effect, Event, FinishedCommand, Firing, InstanceKey, TargetTraits,
 };
 use crate::spec::ValueRef;
 
-/// The third element of a tag. Version 0.3.0 wrote only two, and did not say whether a command is safe.
+/// The third element of a tag, which a unit can follow. Version 0.3.0 wrote only two, and did not say whether a command is safe.
 const TAG_VERSION: &str = "2";
 
 /// The request for a `set` or a `publish`, which `action` describes with the id of the device.
@@ -18,10 +20,12 @@ pub(crate) fn request_for(firing: &Firing, command: &Effect, action: CommandActi
         Effect::Publish { timeout_ms, .. } => ("", *timeout_ms),
         _ => ("", None),
     };
-    let tag = serde_json::to_string(&[&*firing.instance, address, TAG_VERSION]).expect("invariant: texts serialize");
+    let tag: Vec<_> = [&*firing.instance, address, TAG_VERSION].into_iter().chain(command.unit()).collect();
+    let tag = serde_json::to_string(&tag).expect("invariant: texts serialize");
     let DeliveryOptions { is_safe, must_be_repeatable, is_computed, upkeep, .. } = command.options();
     CommandRequest {
         action,
+        unit: command.unit().map_or(RequestUnit::Device, |unit| RequestUnit::Named(unit.to_owned())),
         timeout_ms,
         origin: CommandIssuer::Rule { name: firing.rule.to_string(), tag },
         options: CommandOptions { is_safe, must_be_repeatable, is_computed, lease_ms: upkeep.lease_ms },
@@ -57,11 +61,12 @@ pub(crate) fn finished_event(finished: &RuleResult) -> Option<Event> {
     let mut parts = tag.into_iter();
     let instance = parts.next().unwrap_or_default();
     let address = parts.next().unwrap_or_default();
+    let unit = parts.nth(1);
     let options = DeliveryOptions::default();
     let mut command = match &finished.action {
         CommandAction::Set { device, name, value } => {
             let address = if is_untagged { format!("id:{device}") } else { address };
-            Effect::Set { target: ValueRef::new(&address, name), to: value.clone(), timeout_ms: None, options }
+            Effect::Set { target: ValueRef::new(&address, name), to: value.clone(), unit, timeout_ms: None, options }
         }
         CommandAction::Publish { topic, payload, retain } => {
             let options = DeliveryOptions { retains: *retain, ..options };

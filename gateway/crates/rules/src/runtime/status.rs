@@ -38,6 +38,9 @@ pub struct RuleStatus {
     /// What the rule treats as safe.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub safe: Option<SafeState>,
+    /// The units that the rule has taken from first readings, because its `units` lack them. By `DEVICE/VALUE`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub units: BTreeMap<String, String>,
     /// Present if the caller can run the rule by hand.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub runnable: bool,
@@ -104,7 +107,8 @@ impl<'a> Snapshot<'a> {
         summary.problem = summary.problem.or_else(|| orphaned.get(name).cloned());
         let last_fired = self.firings(name).next().map(|firing| firing.time);
         let safe = definition.rule.as_ref().ok().and_then(|rule| rule.safe_state());
-        RuleStatus { summary, safe, runnable: false, last_fired, firings: None }
+        let units = definition.rule.as_ref().map(|rule| rule.first_units()).unwrap_or_default();
+        RuleStatus { summary, safe, units, runnable: false, last_fired, firings: None }
     }
 }
 

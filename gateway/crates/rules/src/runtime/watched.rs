@@ -25,8 +25,6 @@ pub(super) struct WatchedValues {
 #[derive(Default)]
 pub(super) struct WatchedNames {
     pub(super) names: HashSet<Name, foldhash::fast::RandomState>,
-    /// The names of which a rule keeps a daily total. Nothing else uses units.
-    with_total: HashSet<Name, foldhash::fast::RandomState>,
     /// The names that a rule sets. If there is one, any report shows that the device is back.
     targets: HashSet<Name, foldhash::fast::RandomState>,
 }
@@ -41,9 +39,6 @@ impl WatchedValues {
         for rule in rules {
             for value in rule.watches() {
                 watched.entry(value).names.insert(value.value.clone());
-            }
-            for source in rule.sources.iter().filter(|source| source.is_daily()) {
-                watched.entry(&source.address).with_total.insert(source.address.value.clone());
             }
             for (_, write) in rule.writes() {
                 if let Write::Set(target, _) = write {
@@ -79,10 +74,6 @@ impl DeviceWatch<'_> {
     /// Whether a rule reads or sets this value.
     pub(super) fn contains(&self, name: &str) -> bool {
         self.0.iter().any(|watched| watched.names.contains(name))
-    }
-
-    pub(super) fn needs_unit(&self, name: &str) -> bool {
-        self.0.iter().any(|watched| watched.with_total.contains(name))
     }
 
     pub(super) fn is_target(&self) -> bool {

@@ -35,6 +35,10 @@ pub struct RuleSpec {
     /// the rule one instance for each device with that value.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) values: BTreeMap<String, ValueSpec>,
+    /// The unit of the rule's numbers for each value that it reads or sets, as in `{ "inside/temperature" = "°F" }`.
+    /// Default: the unit that the rule has so far, or else the one that the device's page shows.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub units: BTreeMap<String, String>,
     /// The age at which a value becomes unknown. Default: a value is unknown while it is stale.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) max_age: Option<DurationText>,

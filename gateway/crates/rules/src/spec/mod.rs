@@ -16,6 +16,7 @@ mod template;
 #[cfg(test)]
 pub(super) mod tests;
 mod trigger;
+mod units;
 mod values;
 
 pub use self::action::{Action, Upkeep, Write};
@@ -28,5 +29,6 @@ pub use self::rule::{Rule, check_name};
 pub use self::safety::SafeState;
 pub(crate) use self::template::TextTemplate;
 pub(crate) use self::trigger::Trigger;
+pub use self::units::REPORTED_UNIT;
 pub(crate) use self::values::{Derivation, ValueSource, WILDCARD, is_off, name_as_text};
 pub use self::values::{Name, ValueRef};

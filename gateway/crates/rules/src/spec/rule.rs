@@ -8,6 +8,7 @@ use tidegate_plugin::Expression;
 use super::action::{Action, ActionParser, Write};
 use super::fields::{Branch, OnUnknown, RuleSpec, parse_duration};
 use super::trigger::{MIN_INTERVAL_MS, Trigger};
+use super::units::ValueUnit;
 use super::values::{Derivation, Name, ValueRef, ValueSource, WILDCARD, is_identifier_char};
 
 const MAX_NAME_CHARS: usize = 64;
@@ -44,6 +45,8 @@ pub struct Rule {
     /// Tells whether a stored state comes from this definition.
     pub(crate) fingerprint: u32,
     pub(crate) sources: Vec<ValueSource>,
+    /// The values without an entry are not converted.
+    pub(crate) units: Vec<ValueUnit>,
     /// What `{device}` stands for.
     pub(crate) device: Option<Name>,
     pub(crate) trigger: Trigger,
@@ -116,7 +119,9 @@ impl Rule {
             actions,
             expressions: expressions.collect(),
             sources,
+            units: Vec::new(),
         };
+        rule.units = ValueUnit::parse_all(spec, &rule)?;
         rule.choose_safe_branch(spec)?;
         rule.check_effectiveness()?;
         rule.check_leases()?;
@@ -255,7 +260,9 @@ fn parameters(sources: &[ValueSource], expressions: &[(String, &str)]) -> Vec<St
 }
 
 fn fingerprint(spec: &RuleSpec) -> u32 {
-    let behaviour = RuleSpec { label: None, pinned: None, description: None, ..spec.clone() };
+    let mut behaviour = RuleSpec { label: None, pinned: None, description: None, ..spec.clone() };
+    // An upgrade adds this entry, and must not count as an edit.
+    behaviour.units.remove(WILDCARD);
     let text = serde_json::to_vec(&behaviour).expect("invariant: a rule is serializable");
     SipHasher13::new().hash(&text) as u32
 }

@@ -7,13 +7,14 @@ use std::time::Instant;
 use tidegate_base::message::Tenant;
 use tidegate_base::process::supervisor::supervised_thread;
 use tidegate_base::reading::DiscreteValue;
+use tidegate_base::units::Conversion;
 use tidegate_core::App;
 use tidegate_core::current_values::value_names;
 use tidegate_core::devices::address::{address_of, candidates};
 use tidegate_core::devices::{descriptions, hardware_changes};
 use tidegate_core::discrete::ONLINE;
 use tidegate_core::error::ApiError;
-use tidegate_core::history_query::page::EntryData;
+use tidegate_core::history_query::page::{EntryData, Notice};
 use tidegate_core::history_query::reader::{HistoryReader, NumberNeeds, SNAPSHOT_TIME, StoredValue};
 use tidegate_core::history_query::series_set::SeriesName;
 use tidegate_csv::Sample;
@@ -54,10 +55,9 @@ pub(super) async fn open(app: &App, tenant: &Tenant, rule: &Rule, period: Period
             stored.push(StoredValue::Discrete { device, name: String::from(&*value), is_text: false, holding: None });
             if !on_off.contains(&(device, String::from(&*value))) {
                 let numbers = app.long_reads.read_blocking(|snapshot| SeriesName::find(snapshot, device, &value))?;
-                // Like a live total, the readings keep their first unit.
-                let is_summed = rule.sources.iter().any(|source| source.is_daily() && source.address.value == value);
-                let unit = is_summed.then(String::new);
-                let needs = NumberNeeds { readings: true, previous: true, unit, ..NumberNeeds::default() };
+                let unit = unit_for(rule, &ValueRef { device: address.clone(), value: value.clone() });
+                let settings = Box::new(app.device_settings.of_value(tenant, device, &value));
+                let needs = NumberNeeds { readings: true, previous: true, unit, settings, ..NumberNeeds::default() };
                 stored.extend(numbers.into_iter().map(|name| StoredValue::Number {
                     device,
                     name,
@@ -70,7 +70,8 @@ pub(super) async fn open(app: &App, tenant: &Tenant, rule: &Rule, period: Period
         }
     }
     let reader = HistoryReader::new(stored, &(period.from_ms..period.to_ms + 1), None);
-    let samples = SampleReader { reader, series_of_value }.read_ahead(app.long_reads.clone());
+    let samples =
+        SampleReader { reader, series_of_value, inconvertible: BTreeSet::new() }.read_ahead(app.long_reads.clone());
     changes.sort_unstable();
     Ok(SampleSource {
         period,
@@ -82,10 +83,21 @@ pub(super) async fn open(app: &App, tenant: &Tenant, rule: &Rule, period: Period
     })
 }
 
+/// The unit to convert a value's readings to, if any. An empty one stands for the first that a reading has.
+fn unit_for(rule: &Rule, value: &ValueRef) -> Option<String> {
+    if let Some(unit) = rule.unit_of(value) {
+        return Some(unit.to_string());
+    }
+    let is_summed = rule.sources.iter().any(|source| source.is_daily() && source.address.value == value.value);
+    (is_summed || rule.units.iter().any(|own| own.address.value == value.value)).then(String::new)
+}
+
 struct SampleReader {
     reader: HistoryReader,
     /// A series can be stored both as numbers and as changes, which are separate values for the reader.
     series_of_value: Vec<usize>,
+    /// The values whose current readings cannot be converted. As in a live rule, they count as unavailable.
+    inconvertible: BTreeSet<usize>,
 }
 
 impl SampleReader {
@@ -117,6 +129,17 @@ impl SampleReader {
         while batch.len() < READ_AHEAD_SAMPLES && self.reader.fill(snapshot, deadline)? {
             let Some((entry, _)) = self.reader.pop() else { return Ok(false) };
             let value = match entry.data {
+                EntryData::Notice(notice) => {
+                    match *notice {
+                        Notice::Unit { conversion: Conversion::Impossible, .. } => {
+                            self.inconvertible.insert(entry.value)
+                        }
+                        Notice::Unit { .. } => self.inconvertible.remove(&entry.value),
+                        _ => false,
+                    };
+                    continue;
+                }
+                EntryData::Number { .. } if self.inconvertible.contains(&entry.value) => None,
                 EntryData::Number { number, .. } => Some(DeviceValue::Number(number)),
                 EntryData::Change(DiscreteValue::OnOff(is_on)) => Some(DeviceValue::OnOff(is_on)),
                 EntryData::Change(DiscreteValue::Text(text)) => Some(DeviceValue::Text(text.into())),

@@ -2,6 +2,7 @@
 //!
 //! Owning a device grants none of these: a login that may report data need not be allowed to switch anything.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::extract::{Request, State};
@@ -12,6 +13,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::json;
 use tidegate_base::json::{InvalidInput, JsonFields};
+use tidegate_base::message::Tenant;
 use tidegate_core::device_data::filter::ObjectFilter;
 use tidegate_core::device_data::list;
 use tidegate_core::devices::listing;
@@ -21,7 +23,7 @@ use tidegate_core::operations::executor::COMMAND_FRAGMENT;
 use tidegate_core::operations::operation::Operation as DeviceOperation;
 use tidegate_core::operations::storage::cancel_command;
 use tidegate_core::paging::{MAX_PAGE_BYTES, PageEnvelope, PageRequest};
-use tidegate_input::command::{CommandIssuer, CommandView, parse_set_request};
+use tidegate_input::command::{CommandIssuer, CommandView, NumberUnits, RequestUnit, parse_set_request};
 use tidegate_plugin::DeviceValue;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
@@ -43,6 +45,9 @@ const MAX_WAIT_SECONDS: u64 = 20;
 pub struct NewCommand {
     /// It is converted to the kind that the device takes. A button takes `true`.
     pub value: DeviceValue,
+    /// The unit of a number. Default: the `unit` in the device's `settable`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unit: Option<String>,
     /// A duration such as `90s`, at most `7d`.
     pub timeout: Option<String>,
 }
@@ -86,10 +91,12 @@ async fn set_value(
     let body = read_body(&app, &parts.headers, body, app.body_limit()).await?;
     let fields = JsonFields::parse(&body, &json_limits(&app.config))?;
     let device = find_device(&app, &caller, &address).await?;
-    let request = parse_set_request(&fields, device, name, CommandIssuer::User(principal.user.to_string()))?;
+    let user = CommandIssuer::User(principal.user.to_string());
+    let request = parse_set_request(&fields, device, name, user, RequestUnit::Shown)?;
     let operation = app.commands.set(&principal.tenant, request).await?;
     let location = format!("{}/{}", commands_url(&caller, device), operation.id);
-    let response = ok(&app.commands.view(&operation));
+    let units = number_units(&app, &principal.tenant, device).await;
+    let response = ok(&shown_command(&app, &units, &operation));
     Ok((StatusCode::ACCEPTED, [(LOCATION, location)], response).into_response())
 }
 
@@ -110,13 +117,14 @@ async fn list_commands(
     let page = PageRequest::parse(&query)?;
     let fragment = Some(COMMAND_FRAGMENT.into());
     let filter = ObjectFilter { source: Some(device), fragment, revert: true, ..ObjectFilter::default() };
+    let units = number_units(&app, &caller.principal.tenant, device).await;
     let mut store = acquire_list_connection(&app).await?;
     let tenant = caller.principal.tenant.as_str();
     let found = list::list::<DeviceOperation>(&mut store, tenant, &filter, &page, MAX_PAGE_BYTES).await?;
     let url = commands_url(&caller, device);
     let envelope =
         PageEnvelope { url: &url, query: &query, name: "commands", page, has_more: found.has_more, total: found.total };
-    let commands = found.objects.iter().filter_map(|operation| app.commands.view(operation));
+    let commands = found.objects.iter().filter_map(|operation| shown_command(&app, &units, operation));
     let mut body = Vec::new();
     envelope.render(commands, |command, out| write_json(&command, out), &mut body);
     Ok(ok_serialized(body))
@@ -180,7 +188,28 @@ async fn load(app: &AdminState, caller: &Caller, device: u64, id: u64) -> Result
         operation = list::get(&app.store, tenant.as_str(), id).await?;
     }
     let operation = operation.filter(|operation| operation.device == device);
-    operation.and_then(|operation| app.commands.view(&operation)).ok_or_else(no_such_command)
+    let units = number_units(app, tenant, device).await;
+    operation.and_then(|operation| shown_command(app, &units, &operation)).ok_or_else(no_such_command)
+}
+
+/// The units of a device's settable numbers. A command that was accepted is shown even if they cannot be read.
+pub(super) async fn number_units(app: &AdminState, tenant: &Tenant, device: u64) -> BTreeMap<String, NumberUnits> {
+    let routes = app.inputs.settables(tenant, device).await.unwrap_or_default();
+    app.inputs.number_units(tenant, device, &routes).await.unwrap_or_default()
+}
+
+fn shown_command(
+    app: &AdminState,
+    units: &BTreeMap<String, NumberUnits>,
+    operation: &DeviceOperation,
+) -> Option<CommandView> {
+    let mut command = app.commands.view(operation)?;
+    if let Some(units) = units.get(&command.name)
+        && units.show(&mut command.value, None)
+    {
+        command.unit = Some(units.shown.clone());
+    }
+    Some(command)
 }
 
 fn parse_wait(text: &str) -> Result<Duration, InvalidInput> {

@@ -10,6 +10,7 @@ use tidegate_plugin::DeviceValue;
 use tidegate_rules::runtime::DesiredStatus;
 use tidegate_server::access::{Principal, Role};
 
+use super::commands::number_units;
 use crate::AdminState;
 use crate::api::support::read_only::visible_plugin_error;
 
@@ -28,7 +29,7 @@ pub(super) struct DesiredValues {
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DesiredValue {
-    /// What was asked for.
+    /// What was asked for. A number is in the unit of the device's `settable`.
     pub value: DeviceValue,
     /// Has one field, `rule`, `user` or `uplink`, which names the author. A rule may have been deleted since.
     pub by: BTreeMap<String, String>,
@@ -59,10 +60,17 @@ impl DesiredValues {
         // Rules can name a device by several addresses. The latest request wins.
         of_rules.sort_by(|left, right| left.since.cmp(&right.since));
         let mut by_name = BTreeMap::new();
-        for status in of_rules {
+        let units = number_units(app, &viewer.tenant, device).await;
+        for mut status in of_rules {
+            if let Some(units) = units.get(&status.name) {
+                units.show(&mut status.value, status.unit.as_deref());
+            }
             by_name.insert(status.name.clone(), DesiredValue::of_rule(status, viewer));
         }
-        for command in app.commands.pending_values(&viewer.tenant, device) {
+        for mut command in app.commands.pending_values(&viewer.tenant, device) {
+            if let Some(units) = units.get(&command.name) {
+                units.show(&mut command.value, None);
+            }
             if !command.by.contains_key(RULE) {
                 by_name.insert(command.name.clone(), DesiredValue::of_command(command));
             }

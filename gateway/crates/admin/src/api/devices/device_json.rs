@@ -10,7 +10,8 @@ use tidegate_core::current_values::{CurrentValue, ValueData};
 use tidegate_core::devices::descriptions::ValueDescription;
 use tidegate_core::devices::status::DeviceStatus;
 use tidegate_core::range_counts::RangeCount;
-use tidegate_input::{AnnouncedDetails, CommandRoute};
+use tidegate_input::AnnouncedDetails;
+use tidegate_input::command::ShownSettable;
 use tidegate_plugin::{DeviceValue, SettableKind, UnusableEntity};
 use tidegate_server::http::open_enum::OpenEnum;
 
@@ -159,8 +160,12 @@ pub struct SettableValue {
     /// The device's resolution.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub step: Option<f64>,
+    /// The unit of the limits and the step, and the default unit of a request.
     #[serde(skip_serializing_if = "Option::is_none")]
-    unit: Option<String>,
+    pub unit: Option<String>,
+    /// The unit that the device takes, if it is another. Requests are converted to it.
+    #[serde(rename = "deviceUnit", skip_serializing_if = "Option::is_none")]
+    device_unit: Option<String>,
     /// The texts of a `choice`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub choices: Vec<String>,
@@ -184,7 +189,7 @@ pub enum SettableValueKind {
 }
 
 impl Device {
-    pub(super) fn new(status: DeviceStatus, routes: &[CommandRoute], announced: AnnouncedDetails) -> Self {
+    pub(super) fn new(status: DeviceStatus, settables: &[ShownSettable], announced: AnnouncedDetails) -> Self {
         let (values, ambiguous_values) = status.values.as_deref().map(group_by_name).unzip();
         Self {
             id: status.address,
@@ -197,7 +202,10 @@ impl Device {
             values,
             ambiguous_values: ambiguous_values.unwrap_or_default(),
             out_of_range: status.out_of_range.into_iter().map(|(name, count)| (name, count.into())).collect(),
-            settable: routes.iter().map(|route| (route.settable.name.clone(), SettableValue::new(route))).collect(),
+            settable: settables
+                .iter()
+                .map(|shown| (shown.route.settable.name.clone(), SettableValue::new(shown)))
+                .collect(),
             desired: BTreeMap::new(),
             desired_incomplete: false,
             model: status.description.model,
@@ -235,7 +243,7 @@ impl LatestValue {
 }
 
 impl SettableValue {
-    fn new(route: &CommandRoute) -> Self {
+    fn new(ShownSettable { route, device_unit }: &ShownSettable) -> Self {
         let of_kind = |kind: SettableValueKind| Self {
             kind: kind.into(),
             input: route.input_name().to_string(),
@@ -243,6 +251,7 @@ impl SettableValue {
             max: None,
             step: None,
             unit: None,
+            device_unit: device_unit.clone(),
             choices: Vec::new(),
         };
         match route.settable.kind.clone() {

@@ -101,7 +101,7 @@ async fn list(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Resu
         PageEnvelope { url: &url, query: &query, name: "devices", page, has_more: found.has_more, total: found.total };
     let mut devices = Vec::with_capacity(found.objects.len());
     for device in status::load(&app, &caller, found.objects).await? {
-        let routes = app.inputs.settables(tenant, device.id).await?;
+        let routes = app.inputs.shown_settables(tenant, device.id).await?;
         let announced = app.inputs.announced_details(tenant, device.id);
         devices.push(Device::new(device, &routes, announced));
     }
@@ -205,7 +205,7 @@ fn parse_name(body: &[u8], limits: &JsonLimits) -> Result<String, InvalidInput> 
 
 async fn device_response(app: &AdminState, caller: &Caller, entry: DeviceEntry) -> Result<Response, ApiError> {
     let device = status::load(app, caller, vec![entry]).await?.pop().ok_or_else(no_such_device)?;
-    let routes = app.inputs.settables(&caller.principal.tenant, device.id).await?;
+    let routes = app.inputs.shown_settables(&caller.principal.tenant, device.id).await?;
     let DesiredValues { by_name, is_incomplete } = DesiredValues::load(app, &caller.principal, device.id).await;
     let announced = app.inputs.announced_details(&caller.principal.tenant, device.id);
     Ok(ok(&Device { desired: by_name, desired_incomplete: is_incomplete, ..Device::new(device, &routes, announced) }))

@@ -6,10 +6,11 @@
 use std::collections::{HashMap, HashSet};
 
 use tidegate_base::text::suggestion;
+use tidegate_base::units::Conversion;
 use tidegate_core::current_values::value_names;
 use tidegate_core::devices::address::{ambiguous_address, candidates};
 use tidegate_core::error::ApiError;
-use tidegate_input::command::convert_value;
+use tidegate_input::command::{RequestUnit, convert_value};
 use tidegate_plugin::{DeviceValue, Settable, SettableKind, TrialRunner, World};
 use tidegate_rules::spec::{Name, Rule, ValueRef, Write};
 use tidegate_server::access::{Principal, Role};
@@ -52,6 +53,11 @@ impl PlannedCommands {
         self.inputs.insert(name.to_owned());
         self.has_discovery |= has_discovery;
     }
+}
+
+fn takes_unit(settable: &Settable, unit: &str) -> bool {
+    let SettableKind::Number { unit: own, .. } = &settable.kind else { return true };
+    own.as_ref().is_some_and(|own| Conversion::between(own, unit) == Conversion::Identity)
 }
 
 fn learns_settables(world: World, command_topics: &[String], defaults: &[Settable]) -> bool {
@@ -173,20 +179,26 @@ impl<'a> DeviceChecks<'a> {
         &mut self,
         target: &ValueRef,
         to: Option<&DeviceValue>,
+        unit: Option<&Name>,
     ) -> Result<Option<Finding>, ApiError> {
         if target.is_wildcard() {
             return Ok(None);
         }
         let planned = &self.planned.settables;
         let with_same_name = planned.iter().filter(|settable| *settable.name == *target.value);
-        let check_value = |settable| to.map_or(Ok(None), |value| convert_value(settable, value)).map(|_| settable);
+        let check_value = |settable| {
+            // The limits of a planned command may be in another unit.
+            let to = to.filter(|to| to.as_number().is_none() || unit.is_none_or(|unit| takes_unit(settable, unit)));
+            to.map_or(Ok(None), |value| convert_value(settable, value)).map(|_| settable)
+        };
         let planned_result = with_same_name.map(check_value).reduce(Result::or);
         let hint = suggestion(&target.value, planned.iter().map(|settable| settable.name.as_str()));
         let id = match self.find(&target.device).await? {
             Ok(id) => id,
             Err(finding) => return Ok(Some(finding)),
         };
-        let current_result = self.app.commands.check(&self.principal.tenant, id, &target.value, to).await;
+        let unit = unit.map_or(RequestUnit::Device, |unit| RequestUnit::Named(unit.to_string()));
+        let current_result = self.app.commands.check(&self.principal.tenant, id, &target.value, to, &unit).await;
         let message = match (current_result, planned_result) {
             (Ok(()), _) | (_, Some(Ok(Settable { requires: None, .. }))) => return Ok(None),
             (_, Some(Ok(Settable { requires: Some(name), .. }))) => {

@@ -27,6 +27,7 @@ use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::range_checks::ValueRanges;
+use super::units::UnitResolver;
 use super::validation::{
     Candidate, PlannedCommands, RuleValidator, check_location, is_changed, parse_rule, parse_settings,
 };
@@ -213,8 +214,10 @@ async fn put(
     reject_unknown_parameters(&query, &["dryRun"])?;
     let dry_run = parse_flag(&query, "dryRun")?;
     let text = read_object(&app, request, &RESPONSE_FIELDS).await?;
-    let (spec, rule) = parse_rule(&name, &text).map_err(DocumentError::invalid)?;
+    let (mut spec, mut rule) = parse_rule(&name, &text).map_err(DocumentError::invalid)?;
     let _setup_guard = app.setup_locks.lock(principal.tenant.clone()).await;
+    let completed = UnitResolver::for_request(&app, &principal.tenant).complete(&mut spec, &mut rule).await?;
+    completed.map_err(DocumentError::invalid)?;
     let stored = app.rules.get(&principal.tenant, &name);
     let safe = rule.safe_state();
     let candidate = Candidate { path: DocumentPath::default(), rule, is_changed: is_changed(stored.as_deref(), &spec) };

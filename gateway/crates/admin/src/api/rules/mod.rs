@@ -8,6 +8,7 @@ pub(crate) mod range_checks;
 pub(crate) mod runs;
 mod safety_checks;
 pub(crate) mod trials;
+pub(crate) mod units;
 pub(crate) mod validation;
 
 use serde_json::Value;

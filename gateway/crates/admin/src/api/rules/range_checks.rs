@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use tidegate_base::message::Tenant;
+use tidegate_base::units::Conversion;
 use tidegate_core::App;
 use tidegate_core::devices::address::candidates;
 use tidegate_core::devices::settings::DeviceSettings;
@@ -13,10 +14,12 @@ use tidegate_rules::spec::{Rule, ValueRef};
 /// The ranges in the settings of some devices, by the name of the value and the address of the device.
 pub(crate) struct ValueRanges(HashMap<String, BTreeMap<String, ValueRange>>);
 
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 struct ValueRange {
     min: Option<f64>,
     max: Option<f64>,
+    /// Empty if it is that of the readings.
+    unit: String,
 }
 
 /// A threshold that lies outside a range.
@@ -44,7 +47,7 @@ impl ValueRanges {
         let mut ranges = HashMap::<_, BTreeMap<_, _>>::new();
         for (address, settings) in all {
             for (name, value) in settings.values.iter().filter(|(_, value)| value.has_range()) {
-                let range = ValueRange { min: value.min, max: value.max };
+                let range = ValueRange { min: value.min, max: value.max, unit: value.unit.clone().unwrap_or_default() };
                 ranges.entry(name.clone()).or_default().insert(address.to_owned(), range);
             }
         }
@@ -60,9 +63,11 @@ impl ValueRanges {
         let mut conflicts = Vec::new();
         for (alias, read) in rule.plain_reads() {
             let ranges = self.of_value(app, tenant, read).await?;
+            let unit = rule.unit_of(read).map_or("", |unit| &**unit);
             for (field, expression) in rule.expressions() {
                 for threshold in thresholds(expression.source()).filter(|threshold| threshold.alias == alias) {
-                    let found = ranges.iter().find_map(|(address, range)| Some((address, range.excludes(&threshold)?)));
+                    let found =
+                        ranges.iter().find_map(|(address, range)| Some((address, range.excludes(&threshold, unit)?)));
                     let Some((address, excluded)) = found else { continue };
                     let message = format!(
                         "compares `{alias}` with {}, but the settings of '{address}' leave out '{}' {excluded}; change \
@@ -80,10 +85,10 @@ impl ValueRanges {
     }
 
     /// The ranges that apply to what a rule reads, each with the address of its settings.
-    async fn of_value(&self, app: &App, tenant: &Tenant, read: &ValueRef) -> sqlx::Result<Vec<(&str, ValueRange)>> {
+    async fn of_value(&self, app: &App, tenant: &Tenant, read: &ValueRef) -> sqlx::Result<Vec<(&str, &ValueRange)>> {
         let Some(by_address) = self.0.get(&*read.value) else { return Ok(Vec::new()) };
         if read.is_wildcard() {
-            return Ok(by_address.iter().map(|(address, range)| (address.as_str(), *range)).collect());
+            return Ok(by_address.iter().map(|(address, range)| (address.as_str(), range)).collect());
         }
         // The rule and the settings can use different addresses of the device.
         let mut addresses = vec![read.device.to_string()];
@@ -92,14 +97,14 @@ impl ValueRanges {
             app.inventory.for_each_external_id(id, |address| addresses.push(address.to_owned()));
         }
         let found = addresses.iter().filter_map(|address| by_address.get_key_value(address));
-        Ok(found.map(|(address, range)| (address.as_str(), *range)).collect())
+        Ok(found.map(|(address, range)| (address.as_str(), range)).collect())
     }
 }
 
 impl ValueRange {
     /// Describes the readings that are left out, if all others give the comparison the same result.
-    fn excludes(self, threshold: &Threshold<'_>) -> Option<String> {
-        let number = threshold.number;
+    fn excludes(&self, threshold: &Threshold<'_>, unit: &str) -> Option<String> {
+        let number = Conversion::between(unit, &self.unit).apply(threshold.number);
         if let Some(max) = self.max.filter(|max| number > *max || (number == *max && threshold.needs_above)) {
             return Some(format!("above {max}"));
         }
@@ -135,10 +140,12 @@ mod tests {
 
     #[test]
     fn only_a_threshold_that_no_reading_can_cross_is_reported() {
-        let range = ValueRange { min: Some(-40.0), max: Some(80.0) };
+        let range = ValueRange { min: Some(-40.0), max: Some(80.0), unit: "°C".to_owned() };
         let excluded = |source| {
-            thresholds(source).filter(|threshold| threshold.alias == "t").find_map(|found| range.excludes(&found))
+            thresholds(source).filter(|threshold| threshold.alias == "t").find_map(|found| range.excludes(&found, "°C"))
         };
+        let in_fahrenheit = |source| thresholds(source).find_map(|found| range.excludes(&found, "°F"));
+        assert_eq!([in_fahrenheit("t > 170"), in_fahrenheit("t > 180")], [None, Some("above 80".to_owned())]);
         for source in ["t > 90", "t>80", "80 < t", "t === 999", "a && !(t <= 1e3)", "t > 5 ? (t < 85) : false"] {
             assert_eq!(excluded(source).as_deref(), Some("above 80"), "{source}");
         }

@@ -22,7 +22,7 @@ use tidegate_base::{json, spec};
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::parse_flag;
 use tidegate_csv::CsvOptions;
-use tidegate_rules::spec::{Rule, check_name};
+use tidegate_rules::spec::{Rule, RuleSpec, check_name};
 use tidegate_rules::trial::{RuleTrialRequest, Trial, TrialFindings};
 use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
@@ -37,6 +37,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 
+use super::units::UnitResolver;
 use super::validation::{Candidate, RuleValidator, parse_rule, parse_settings};
 use super::{ROLE, TAG, TRIALS_PATH, no_such_rule, with_field_errors};
 use crate::site_file::field_errors::{DocumentError, DocumentPath, FieldError, FieldErrors};
@@ -212,7 +213,9 @@ async fn prepare(
         }
         None => app.rules.calendar(tenant),
     };
-    let mut rule = find_rule(app, tenant, &fields)?;
+    let (mut spec, mut rule) = find_rule(app, tenant, &fields)?;
+    let completed = UnitResolver::for_request(app, tenant).complete(&mut spec, &mut rule).await?;
+    completed.map_err(|error| DocumentError::invalid(error.within("rule")))?;
     rule.enabled = true;
     let candidate = Candidate { path: DocumentPath::default().join("rule"), rule, is_changed: true };
     let mut errors = FieldErrors::default();
@@ -251,15 +254,14 @@ fn check_fields(fields: &JsonFields<'_>, max_bytes: usize) -> Result<(), Invalid
     Ok(())
 }
 
-fn find_rule(app: &AdminState, tenant: &Tenant, fields: &JsonFields<'_>) -> Result<Rule, DocumentError> {
+fn find_rule(app: &AdminState, tenant: &Tenant, fields: &JsonFields<'_>) -> Result<(RuleSpec, Rule), DocumentError> {
     let name = fields.get("name").map(|raw| json::string(raw, "name")).transpose()?;
     let Some(raw) = fields.get("rule") else {
         let name = name.ok_or_else(|| ApiError::unprocessable("Give the `name` of a stored rule, or a `rule`."))?;
         let spec = app.rules.get(tenant, &name).ok_or_else(no_such_rule)?;
-        return Ok(Rule::new(&name, &spec)?);
+        return Ok((RuleSpec::clone(&spec), Rule::new(&name, &spec)?));
     };
     let name = name.as_deref().unwrap_or("trial");
     check_name(name).map_err(DocumentError::invalid)?;
-    let (_, rule) = parse_rule(name, raw).map_err(|error| DocumentError::invalid(error.within("rule")))?;
-    Ok(rule)
+    parse_rule(name, raw).map_err(|error| DocumentError::invalid(error.within("rule")))
 }

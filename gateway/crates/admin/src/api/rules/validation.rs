@@ -143,7 +143,7 @@ impl RuleValidator<'_> {
         let has_instances = candidate.rule.reads().any(|(_, value)| value.is_wildcard());
         for (field, write) in candidate.rule.writes() {
             let finding = match write {
-                Write::Set(target, to) => devices.check_set(target, to).await?,
+                Write::Set(target, to) => devices.check_set(target, to, candidate.rule.unit_of(target)).await?,
                 Write::Store(target) if has_instances && !target.is_wildcard() => Some(shared_store_error(target)),
                 Write::Store(target) => devices.check_store(target).await?,
                 _ => None,

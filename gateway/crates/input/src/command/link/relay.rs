@@ -9,6 +9,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::messages::{LinkCommand, SiteResult};
+use crate::command::RequestUnit;
 use crate::command::model::{
     CommandAction, CommandIssuer, CommandOptions, CommandOutcome, CommandRequest, CommandState, Relay,
 };
@@ -52,6 +53,7 @@ impl Commands {
             let remaining = deadline.saturating_duration_since(Instant::now());
             let request = CommandRequest {
                 action: CommandAction::Set { device, name: command.name, value: command.value },
+                unit: RequestUnit::Device,
                 timeout_ms: remaining.as_millis().try_into().ok(),
                 origin: CommandIssuer::Uplink(author),
                 options: CommandOptions {

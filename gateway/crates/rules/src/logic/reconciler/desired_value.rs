@@ -20,7 +20,8 @@ use tidegate_store::PreviousRun;
 
 use crate::logic::firing::{DeliveryOptions, Effect, is_default};
 use crate::logic::index::InstanceKey;
-use crate::logic::input::{CommandFailure, TargetTraits};
+use crate::logic::input::{CommandFailure, Report, TargetTraits};
+use crate::logic::units::convert;
 use crate::logic::values::MINUTE_MS;
 use crate::spec::{Action, Branch, Rule, Upkeep};
 
@@ -289,6 +290,11 @@ impl DesiredValue {
         self.progress.is_offline && self.is_safe() && self.is_held() && !self.command.switches_off()
     }
 
+    /// The value with this name in a report, in the unit of the command.
+    pub(super) fn reported_in(&self, report: &Report, name: &str) -> Option<DeviceValue> {
+        convert(report.get(name)?, Some(report.unit_of(name)), self.command.unit())
+    }
+
     /// Whether a report shows this value. A device rounds a number to its step.
     pub(in crate::logic) fn matches(&self, reported: &DeviceValue) -> bool {
         let Effect::Set { to, .. } = &self.command else { return false };
@@ -309,7 +315,10 @@ impl DesiredValue {
     pub(super) fn inherit_from(&mut self, previous: &Self, now_ms: i64) {
         self.former_lease = previous.remaining_lease(now_ms);
         self.traits = previous.traits.clone();
-        self.progress.reported.clone_from(&previous.progress.reported);
+        let units = (previous.command.unit(), self.command.unit());
+        // The step is in the unit of the request, so the command's result has to bring it again.
+        self.traits.step.take_if(|_| units.0 != units.1);
+        self.progress.reported = previous.progress.reported.as_ref().and_then(|value| convert(value, units.0, units.1));
         self.progress.heard_ms = previous.progress.heard_ms;
         self.progress.is_offline = previous.progress.is_offline;
         self.progress.is_interrupted = previous.progress.is_interrupted;

@@ -150,7 +150,8 @@ impl Reconciler {
 
     fn note_displacement(&mut self, target: &Target, successor: &DesiredValue) {
         let Some(previous) = self.table.get(target) else { return };
-        let is_contrary = successor.command.value().is_some_and(|value| !previous.matches(&value));
+        let is_contrary =
+            successor.command.value_in_unit_of(&previous.command).is_some_and(|value| !previous.matches(&value));
         if previous.is_held() && previous.options().upkeep.enforces && previous.owner != successor.owner && is_contrary
         {
             let text = format!("stopped enforcing {target}, because the rule {} has set it", successor.owner.rule);
@@ -265,8 +266,8 @@ impl Reconciler {
                 if desired.requested_ms > command.time_ms {
                     return;
                 }
-                if let Some(requested) = command.get(&value.value) {
-                    desired.on_manual_set(requested, now_ms);
+                if let Some(requested) = desired.reported_in(command, &value.value) {
+                    desired.on_manual_set(&requested, now_ms);
                 } else if is_disabled.is_some_and(is_off) && !desired.options().upkeep.enforces {
                     desired.end();
                 }
@@ -439,13 +440,14 @@ fn is_changed_safe_value(desired: &DesiredValue) -> bool {
 fn failure_alarm(desired: &DesiredValue, value: &ValueRef) -> Intervention {
     let InstanceKey { rule, instance } = &desired.owner;
     let to = desired.command.value().expect("invariant: a command has a value");
+    let unit = desired.command.unit().map(|unit| format!(" {unit}")).unwrap_or_default();
     // A restart forgets the reason.
     let reason = desired.progress.reason.as_deref().unwrap_or("the device has not confirmed it");
     let effect = Effect::Alarm {
         device: value.device.clone(),
         kind: alarm_type(COMMAND_TYPE, rule, instance),
         severity: Severity::Major,
-        text: format!("The rule {rule} could not set {value} to {to}: {reason}"),
+        text: format!("The rule {rule} could not set {value} to {to}{unit}: {reason}"),
     };
     Intervention { owner: desired.owner.clone(), cause: Cause::CommandFailed, branch: desired.branch, effect }
 }

@@ -50,7 +50,7 @@ impl Reconciler {
             let is_safe = validity == Validity::UntilReplaced || is_off(&to);
             let options = DeliveryOptions { is_safe, ..DeliveryOptions::default() };
             let lifetime = if validity == Validity::UntilTransition { Lifetime::State } else { Lifetime::Command };
-            let command = Effect::Set { target, to, timeout_ms, options };
+            let command = Effect::Set { target, to, unit: None, timeout_ms, options };
             // Only a rule with a state has stored when it decided.
             let requested_ms = state.since_ms.unwrap_or(0);
             let mut desired = DesiredValue::new(command, owner.clone(), branch, lifetime, requested_ms);

@@ -19,7 +19,8 @@ const ABSENCE_MS: i64 = 30_000;
 impl DesiredValue {
     pub(super) fn on_report(&mut self, target: &ValueRef, report: &Report, now_ms: i64) {
         let is_disabled = self.traits.enabled_by.as_ref().and_then(|name| report.get(name)).is_some_and(is_off);
-        let is_reached = report.get(&target.value).map(|value| self.matches(value));
+        let reported = self.reported_in(report, &target.value);
+        let is_reached = reported.as_ref().map(|value| self.matches(value));
         let is_reached = if is_disabled { Some(false) } else { is_reached };
         match report.origin {
             Freshness::Stored if self.is_manually_changed || (self.is_taken_over && is_reached == Some(false)) => {
@@ -34,7 +35,7 @@ impl DesiredValue {
             },
             Freshness::Live | Freshness::Late => {
                 let has_reconnected = self.track_connection(report, is_reached.is_some(), now_ms);
-                if let Some(value) = report.get(&target.value) {
+                if let Some(value) = &reported {
                     self.note_reported(value, now_ms);
                 }
                 match is_reached {

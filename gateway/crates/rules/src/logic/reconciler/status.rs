@@ -20,6 +20,8 @@ pub struct DesiredStatus {
     pub name: String,
     /// What the rule has asked for.
     pub value: DeviceValue,
+    /// The unit of a number, unless it is the device's.
+    pub unit: Option<String>,
     /// The name of the rule, which may have been deleted since.
     pub rule: String,
     /// When the rule asked for it, in the format of the API.
@@ -42,6 +44,7 @@ impl Reconciler {
             Some(DesiredStatus {
                 name: value.value.to_string(),
                 value: desired.command.value()?,
+                unit: desired.command.unit().map(str::to_owned),
                 rule: desired.owner.rule.to_string(),
                 since: format_ms(desired.requested_ms),
                 differs_since: desired.differs_since_ms().map(format_ms),

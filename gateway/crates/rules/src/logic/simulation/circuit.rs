@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use tidegate_base::units::Conversion;
 use tidegate_plugin::DeviceValue;
 
 use super::clock::MINUTE_MS;
@@ -19,6 +20,8 @@ pub(super) const LEASE_MS: i64 = 6 * MINUTE_MS;
 pub(super) const LOW: f64 = 18.0;
 pub(super) const MIDDLE: f64 = 20.0;
 pub(super) const HIGH: f64 = 22.0;
+/// The units of sensors and of rules. The model and its oracles use the first.
+pub(super) const UNITS: [&str; 3] = ["°C", "°F", "K"];
 const LIMITED_PERCENT: f64 = 60.0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -209,8 +212,11 @@ impl Circuit {
         };
         let alarm = if self.has_alarm { ", { alarm = 'low' }" } else { "" };
         let (safe_branch, min_time) = if self.safe_value() { ("then", "minOff") } else { ("else", "minOn") };
+        let unit = UNITS[revision as usize % UNITS.len()];
+        let [on_below, off_above] = [19.0, 21.0].map(|limit| Conversion::between(UNITS[0], unit).apply(limit));
         let mut lines = vec![
-            format!("when = '{alias} < 19'; until = '{alias} > 21'"),
+            format!("when = '{alias} < {on_below}'; until = '{alias} > {off_above}'"),
+            format!("units.'{}/x' = '{unit}'", self.sensor),
             format!("then = [{}{alarm}]", self.action(device, true, &on_option)),
             format!("else = [{}]", self.action(device, false, off_option)),
         ];

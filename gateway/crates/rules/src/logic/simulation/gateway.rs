@@ -8,7 +8,7 @@ use tidegate_base::reading::StoredReadings;
 use tidegate_core::current_values::source_clocks::{GatewayClock, SourceClocks};
 use tidegate_core::device_data::object::{DatedReading, Timing};
 use tidegate_core::reported::{Arrival, ValueReport};
-use tidegate_input::command::{CommandAction, CommandIssuer, CommandOptions, CommandRequest};
+use tidegate_input::command::{CommandAction, CommandIssuer, CommandOptions, CommandRequest, RequestUnit};
 use tidegate_store::PreviousRun;
 
 use super::device::{VALUE, Values};
@@ -246,7 +246,8 @@ impl Gateway {
             }
         }
         let device = world.address(source.id());
-        let to_write = |(name, value)| Write::Reading { device: device.clone(), name, value, time_ms };
+        let unit = if let Source::Sensor(circuit) = source { world.sensors[circuit].unit } else { None };
+        let to_write = |(name, value)| Write::Reading { device: device.clone(), name, value, unit, time_ms };
         let is_rejecting = world.store.is_rejecting;
         let readings = values.iter().filter(|_| !is_rejecting).cloned().map(to_write).collect();
         let mut watched = world.store.tables.rules.values().flat_map(|rule| rule.watches());
@@ -255,6 +256,7 @@ impl Gateway {
         }
         let rules = self.begin_step(world);
         let mut reports = vec![ValueReport { arrival, ..ValueReport::new(source.id(), time_ms, values) }];
+        reports[0].readings.iter_mut().for_each(|reading| reading.unit = unit.map(Into::into));
         self.outage.skip_handled(&mut reports, world.clock.wall_ms());
         // The input also shows a message whose commit is the first to fail.
         if rules.unsaved.is_some() || world.store.disk != Disk::Working {
@@ -280,6 +282,7 @@ impl Gateway {
             action: CommandAction::Set { device: circuit as u64, name: VALUE.to_owned(), value: value.clone() },
             timeout_ms: None,
             origin: CommandIssuer::User("person".to_owned()),
+            unit: RequestUnit::Device,
             options: CommandOptions::default(),
         };
         let id = world.new_command_id();

@@ -118,7 +118,9 @@ impl SimulatedRules {
         for ((device, name), (value, time_ms)) in &world.store.tables.readings {
             if watched.iter().any(|address| address.device == *device && address.value == *name) {
                 let values = vec![(name.clone(), value.clone())];
-                reports.push(ValueReport::new(world.id_of(device), *time_ms, values));
+                let mut report = ValueReport::new(world.id_of(device), *time_ms, values);
+                report.readings[0].unit = world.store.tables.units.get(device).map(|unit| (*unit).into());
+                reports.push(report);
             }
         }
         reports.sort_by_key(|report| report.time_ms);

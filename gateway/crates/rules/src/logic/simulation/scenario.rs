@@ -4,6 +4,7 @@ use jiff::civil::date;
 use tidegate_core::site::{Calendar, SiteSettings};
 use tidegate_store::PreviousRun;
 
+use super::circuit::UNITS;
 use super::clock::{DAY_MS, HOUR_MS, MINUTE_MS, SECOND_MS};
 use super::device::Device;
 use super::gateway::Gateway;
@@ -47,10 +48,11 @@ enum Fault {
     EditOfKind,
     SensorOffline,
     SensorDeath,
+    SensorUnit,
 }
 
 /// Each with its name in the coverage.
-const FAULTS: [(Fault, &str); 25] = [
+const FAULTS: [(Fault, &str); 26] = [
     (Fault::PowerCut, "power cut"),
     (Fault::PowerCutLosingLastSecond, "power cut that loses the last second"),
     (Fault::CleanRestart, "clean restart"),
@@ -76,6 +78,7 @@ const FAULTS: [(Fault, &str); 25] = [
     (Fault::EditOfKind, "edit of the kind"),
     (Fault::SensorOffline, "sensor offline"),
     (Fault::SensorDeath, "dead sensor"),
+    (Fault::SensorUnit, "another unit of a sensor"),
 ];
 pub(super) const ALL_FAULTS: usize = FAULTS.len();
 const SENSOR_CLOCK_ERRORS_MS: [i64; 7] =
@@ -245,6 +248,16 @@ impl Scenario {
             Fault::SensorClock => {
                 world.sensors[circuit].clock_error_ms = Some(world.random.pick(&SENSOR_CLOCK_ERRORS_MS));
                 world.record(Some(circuit), Observation::ClockSet);
+            }
+            Fault::SensorUnit => {
+                let sensor = &mut world.sensors[circuit];
+                // A message that waits would be delivered again in the new unit.
+                if sensor.unit.is_none() || !sensor.waiting.is_empty() {
+                    return false;
+                }
+                let unit = world.random.pick(&UNITS);
+                sensor.unit = Some(unit);
+                self.remark(Some(circuit), format!("the sensor sends {unit}"));
             }
             Fault::Deletion => self.delete_rules(circuit),
             Fault::DeviceAway => world.with_device(circuit, |device| device.disconnect(end_ms)),

@@ -1,11 +1,12 @@
 //! Moves the world and the gateway on by one second at a time, and shows the oracle what happens.
 
+use tidegate_base::units::Conversion;
 use tidegate_core::discrete::ONLINE;
 use tidegate_core::reported::Arrival;
 use tidegate_plugin::DeviceValue;
 use tidegate_store::PreviousRun;
 
-use super::circuit::{Circuit, Purpose};
+use super::circuit::{Circuit, Purpose, UNITS};
 use super::clock::{MINUTE_MS, SECOND_MS};
 use super::device::reported_state;
 use super::gateway::{Gateway, Source};
@@ -329,7 +330,8 @@ fn deliver_readings(gateway: &mut Gateway, world: &mut World, circuit: usize) {
                 world.coverage.count("reading with a corrected time");
             }
         }
-        let values = vec![("x".into(), DeviceValue::Number(value))];
+        let conversion = Conversion::between(UNITS[0], world.sensors[circuit].unit.unwrap_or_default());
+        let values = vec![("x".into(), DeviceValue::Number(conversion.apply(value)))];
         let is_stored = gateway.receive(world, Source::Sensor(circuit), values, time_ms, arrival);
         world.sensors[circuit].quality.note_reading(value, is_stored, world.clock.true_ms);
         note_health(world, circuit, false);

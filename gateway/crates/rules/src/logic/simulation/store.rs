@@ -50,6 +50,7 @@ pub(super) enum Write {
         device: Name,
         name: Name,
         value: DeviceValue,
+        unit: Option<&'static str>,
         time_ms: i64,
     },
     Command(Command),
@@ -66,6 +67,8 @@ pub(super) struct Tables {
     pub(super) open_alarms: BTreeSet<String>,
     /// By device and name, each with its time.
     pub(super) readings: BTreeMap<(Name, Name), (DeviceValue, i64)>,
+    /// By device, the unit of its last reading.
+    pub(super) units: BTreeMap<Name, &'static str>,
     pub(super) commands: BTreeMap<u64, (Command, Option<CommandOutcome>)>,
     /// Commands with lower ids come from a backup.
     pub(super) first_id_after_copy: u64,
@@ -88,7 +91,8 @@ impl Tables {
             Write::Firing => {}
             Write::Alarm { kind, is_open: true } => self.open_alarms.extend([kind]),
             Write::Alarm { kind, is_open: false } => self.open_alarms.retain(|open| *open != kind),
-            Write::Reading { device, name, value, time_ms } => {
+            Write::Reading { device, name, value, unit, time_ms } => {
+                put(&mut self.units, device.clone(), unit);
                 put(&mut self.readings, (device, name), Some((value, time_ms)));
             }
             Write::Command(command) => put(&mut self.commands, command.id, Some((command, None))),

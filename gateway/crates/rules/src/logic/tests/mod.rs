@@ -13,4 +13,5 @@ mod site;
 mod switching_off;
 mod totals;
 mod unavailable_values;
+mod units;
 mod upkeep;

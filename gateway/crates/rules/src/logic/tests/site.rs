@@ -132,10 +132,16 @@ impl Site {
     }
 
     pub(super) fn put(&mut self, minute: i64, name: &str, fields: &Value) {
-        let rule = Arc::new(parse(name, fields).unwrap());
-        self.rules.insert(rule.name.clone(), rule.clone());
+        let rule = self.define(name, fields);
         self.engine.insert_rule(rule, Vec::new(), ms(minute));
         self.seed(minute, None);
+    }
+
+    /// Stores the rule that the next start loads.
+    pub(super) fn define(&mut self, name: &str, fields: &Value) -> Arc<Rule> {
+        let rule = Arc::new(parse(name, fields).unwrap());
+        self.rules.insert(rule.name.clone(), rule.clone());
+        rule
     }
 
     pub(super) fn delete(&mut self, minute: i64, name: &str) {
@@ -222,7 +228,7 @@ impl Site {
         let target = ValueRef::new(device, "POWER");
         let to = DeviceValue::OnOff(is_on);
         let options = DeliveryOptions { is_safe: !is_on, ..DeliveryOptions::default() };
-        self.finish_command(minute, rule, Effect::Set { target, to, timeout_ms: None, options }, result);
+        self.finish_command(minute, rule, Effect::Set { target, to, unit: None, timeout_ms: None, options }, result);
     }
 
     pub(super) fn finish_command(&mut self, minute: i64, rule: &str, command: Effect, result: CommandResult) {

@@ -6,6 +6,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use jiff::tz::TimeZone;
+use tidegate_base::units::Conversion;
 use tidegate_core::devices::address::split_value_address;
 use tidegate_csv::{CsvFile, CsvOptions, CsvTable, Sample, Selection, Series, match_key};
 use tidegate_plugin::DeviceValue;
@@ -50,7 +51,8 @@ pub(super) fn parse(
         limit_origin: "limits.bulk_bytes",
         keeps_unavailable: true,
     };
-    let CsvTable { samples, formats, mut warnings, .. } = file.read(&selection)?;
+    let CsvTable { mut samples, formats, mut warnings, .. } = file.read(&selection)?;
+    convert_units(&mut samples, &series, formats.iter().map(|format| &*format.unit), rule)?;
     for (index, format) in indexes.iter().zip(formats).filter(|(_, format)| format.is_unit_inferred) {
         let name = &file.series()[*index].name;
         warnings.push(format!("{name} is read in {}; for another unit, add --unit '{name}=UNIT'", format.unit));
@@ -71,6 +73,32 @@ pub(super) fn parse(
         ));
     }
     Ok(CsvValues { series, samples, warnings })
+}
+
+/// Converts the numbers from the unit of each series to the rule's. A series without a unit is taken to have the rule's.
+fn convert_units<'a>(
+    samples: &mut [Sample],
+    series: &[ValueRef],
+    units: impl Iterator<Item = &'a str>,
+    rule: &Rule,
+) -> Result<(), String> {
+    let mut conversions = Vec::new();
+    for (value, from) in series.iter().zip(units) {
+        let to = rule.unit_of(value).map_or("", |unit| &**unit);
+        let conversion = Conversion::between(from, to);
+        if conversion == Conversion::Impossible {
+            return Err(format!(
+                "has {value} in {from}, which cannot be converted to the rule's {to}; correct it with --unit"
+            ));
+        }
+        conversions.push(conversion);
+    }
+    for sample in samples {
+        if let Some(DeviceValue::Number(number)) = &mut sample.value {
+            *number = conversions[sample.series].apply(*number);
+        }
+    }
+    Ok(())
 }
 
 /// Returns each value with the index of its series, sorted by value so that the order of the columns does not matter.

@@ -1,0 +1,176 @@
+//! Gives the new values of a rule the units that their pages show, before the rule is checked and stored.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+use tidegate_base::json::InvalidInput;
+use tidegate_base::message::Tenant;
+use tidegate_base::units::{Conversion, is_convertible};
+use tidegate_core::current_values::{self, ValueData, value_names};
+use tidegate_core::devices::address::candidates;
+use tidegate_core::devices::settings::{DeviceSettings, ValueSettings};
+use tidegate_core::error::ApiError;
+use tidegate_plugin::SettableKind;
+use tidegate_rules::spec::{Rule, RuleSpec, ValueRef};
+
+use crate::AdminState;
+
+/// Few enough for the limit on the values of one read.
+const DEVICES_PER_READ: usize = 32;
+
+/// The units of one value, on all the devices that its address means.
+#[derive(Clone, Default)]
+struct FoundUnits {
+    /// What the pages show, without the units that nothing can be converted to.
+    shown: BTreeSet<String>,
+    /// A unit that a page shows, and that the readings may not have.
+    converted: Option<String>,
+}
+
+impl FoundUnits {
+    /// `declared` is `None` if the device has not reported the value.
+    fn add(&mut self, settings: &ValueSettings, declared: Option<&str>) {
+        let shown = settings.shown_unit(declared.unwrap_or_default());
+        if !is_convertible(shown) {
+            return;
+        }
+        let is_same = |other: &str| Conversion::between(other, shown) == Conversion::Identity;
+        if !declared.is_some_and(|declared| is_same(settings.unit_of(declared))) {
+            self.converted = Some(shown.to_owned());
+        }
+        if !self.shown.iter().any(|other| is_same(other)) {
+            self.shown.insert(shown.to_owned());
+        }
+    }
+}
+
+/// Finds the units for the rules of one request.
+pub(crate) struct UnitResolver<'a> {
+    app: &'a AdminState,
+    tenant: &'a Tenant,
+    /// By address, the settings that the devices will have.
+    settings: BTreeMap<String, Arc<DeviceSettings>>,
+    /// Whether the author may never have seen the pages, or wrote the rule before rules converted their readings.
+    is_site_file: bool,
+    found: HashMap<ValueRef, FoundUnits>,
+}
+
+impl<'a> UnitResolver<'a> {
+    pub(super) fn for_request(app: &'a AdminState, tenant: &'a Tenant) -> Self {
+        Self { is_site_file: false, ..Self::for_site_file(app, tenant, app.device_settings.list(tenant)) }
+    }
+
+    pub(crate) fn for_site_file(
+        app: &'a AdminState,
+        tenant: &'a Tenant,
+        settings: BTreeMap<String, Arc<DeviceSettings>>,
+    ) -> Self {
+        Self { app, tenant, settings, is_site_file: true, found: HashMap::new() }
+    }
+
+    /// Completes the `units` of `spec`, and replaces `rule` accordingly. The inner error refuses the rule.
+    pub(crate) async fn complete(
+        &mut self,
+        spec: &mut RuleSpec,
+        rule: &mut Rule,
+    ) -> Result<Result<(), InvalidInput>, ApiError> {
+        let written = spec.units.clone();
+        let stored = self.app.rules.get(self.tenant, &rule.name);
+        let new_values = match spec.keep_units(rule, stored.as_deref()) {
+            Ok(values) => values,
+            Err(error) => return Ok(Err(error)),
+        };
+        for value in new_values {
+            if !rule.depends_on_unit(&value) {
+                continue;
+            }
+            let found = self.find(&value).await?;
+            match self.choose(&value, found) {
+                Ok(unit) => spec.units.extend(unit.map(|unit| (value.to_string(), unit))),
+                Err(error) => return Ok(Err(error)),
+            }
+        }
+        if spec.units != written {
+            match Rule::new(&rule.name, spec) {
+                Ok(completed) => *rule = completed,
+                Err(error) => return Ok(Err(error)),
+            }
+        }
+        if let Some(running) = self.app.rules.get_compiled(self.tenant, &rule.name) {
+            rule.restore_first_units(&running.first_units());
+        }
+        Ok(Ok(()))
+    }
+
+    fn choose(&self, value: &ValueRef, found: FoundUnits) -> Result<Option<String>, InvalidInput> {
+        let refusal = |reason: String, unit: &str| {
+            let example = format!("units = {{ \"{value}\" = \"{unit}\" }}");
+            InvalidInput::new(
+                "units",
+                format!("lacks {value}, which {reason}; name the unit of the rule's numbers, as in {example}"),
+            )
+        };
+        let mut shown = found.shown.into_iter();
+        let Some(unit) = shown.next() else { return Ok(None) };
+        if let Some(other) = shown.next() {
+            return Err(refusal(format!("is in {unit} on some devices and in {other} on others"), &unit));
+        }
+        if let Some(converted) = found.converted.filter(|_| self.is_site_file) {
+            return Err(refusal(format!("is shown in {converted}, but may be reported in another unit"), &converted));
+        }
+        Ok(Some(unit))
+    }
+
+    async fn find(&mut self, value: &ValueRef) -> Result<FoundUnits, ApiError> {
+        if let Some(found) = self.found.get(value) {
+            return Ok(found.clone());
+        }
+        let app = self.app;
+        let mut devices = if value.is_wildcard() {
+            value_names::devices_with(&app.store, &[&value.value]).await?
+        } else {
+            candidates(app, self.tenant, &value.device).await?
+        };
+        devices.retain(|id| app.inventory.exists(self.tenant, *id));
+        let mut found = FoundUnits::default();
+        // The addresses of the settings that no device has claimed yet.
+        let mut unclaimed: BTreeSet<&str> = if value.is_wildcard() {
+            self.settings.keys().map(String::as_str).collect()
+        } else {
+            BTreeSet::from([&*value.device])
+        };
+        let unset = ValueSettings::default();
+        for devices in devices.chunks(DEVICES_PER_READ) {
+            for (&device, current) in devices.iter().zip(current_values::get(app, devices).await?) {
+                let mut addresses = Vec::new();
+                app.inventory.for_each_external_id(device, |address| addresses.push(address.to_owned()));
+                addresses.push(format!("id:{device}"));
+                for address in &addresses {
+                    unclaimed.remove(address.as_str());
+                }
+                let settings = addresses.iter().find_map(|address| self.settings.get(address));
+                let settings = settings.map_or(&unset, |settings| settings.value(&value.value));
+                match current.into_iter().find(|current| current.name().is_displayed_as(&value.value)) {
+                    Some(current) if matches!(current.data, ValueData::Number(_)) => {
+                        found.add(settings, Some(&current.unit));
+                    }
+                    Some(_) => {}
+                    None => found.add(settings, self.unit_of_command(device, &value.value).await?.as_deref()),
+                }
+            }
+        }
+        for settings in unclaimed.into_iter().filter_map(|address| self.settings.get(address)) {
+            found.add(settings.value(&value.value), None);
+        }
+        self.found.insert(value.clone(), found.clone());
+        Ok(found)
+    }
+
+    async fn unit_of_command(&self, device: u64, name: &str) -> Result<Option<String>, ApiError> {
+        let route = self.app.inputs.command_route(self.tenant, device, name).await?;
+        Ok(match route.map(|route| route.settable.kind) {
+            Some(SettableKind::Number { unit, .. }) => unit,
+            _ => None,
+        })
+    }
+}
