@@ -4,6 +4,7 @@
 //! values, and queues the rows that will probably be needed. The second pass decides strictly in order. A row that the
 //! first pass did not prefetch, such as one with another rule's stored value, only costs a call of its own.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 
 use tidegate_base::fast_hash::FastHashMap;
@@ -18,9 +19,8 @@ use super::instance::next_multiple;
 use super::state::InstanceState;
 use super::totals::DailyTotal;
 use super::triggers::Stimulus;
-use super::units::convert;
 use super::values::{LatestValues, MINUTE_MS};
-use crate::spec::{Name, Trigger, ValueRef};
+use crate::spec::{Name, Trigger, ValueRef, convert};
 
 /// Limit on the rules in a row that trigger each other through `store`.
 const MAX_CHAIN_LENGTH: usize = 16;
@@ -78,6 +78,26 @@ impl RuleEngine {
         running.common_values.update(&running.rule, "", &mut running.common_totals, report, calendar, now_ms);
         running.common_values.mark_unavailable(&running.rule, "", report, now_ms);
         running.keys(is_wildcard.then_some(&report.device))
+    }
+
+    /// Like [`Report::in_units_of`], and updates the rule's problem.
+    fn convert_for<'a>(&mut self, rule: &Name, report: &'a Report) -> Cow<'a, Report> {
+        let Some(running) = self.rules.get_mut(rule) else { return Cow::Borrowed(report) };
+        let converted = report.in_units_of(&running.rule);
+        if matches!(converted, Cow::Owned(_)) || running.units.problem().is_some() {
+            report.with_simultaneous().for_each(|report| running.units.note(&running.rule, report));
+        }
+        converted
+    }
+
+    /// Adds the rule's first units to the state of this instance, unless another has them already.
+    fn save_first_units(&mut self, key: &InstanceKey) {
+        let Some(running) = self.rules.get_mut(&key.rule) else { return };
+        let count = running.rule.first_unit_count();
+        if count > running.units.saved_count {
+            running.units.saved_count = count;
+            self.step(key, &[], |step| step.instance.state.first_units = step.rule.first_units());
+        }
     }
 
     fn announce_manual_set(&mut self, command: &Report) {

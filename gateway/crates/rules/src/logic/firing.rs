@@ -5,8 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use tidegate_plugin::DeviceValue;
 
-use super::units::convert;
-use crate::spec::{Action, Branch, Name, Rule, Severity, Upkeep, ValueRef, is_off, name_as_text};
+use crate::spec::{Action, Branch, Name, Rule, Severity, Upkeep, ValueRef, convert, is_off, name_as_text};
 
 /// The start of the type of a rule's alarms and events.
 pub(super) const RULE_TYPE: &str = "rule:";

@@ -8,9 +8,8 @@ use super::input::{Freshness, Report};
 use super::instance::WatchedTarget;
 use super::reconciler::DesiredValue;
 use super::step::InstanceStep;
-use super::units::convert;
 use super::values::MINUTE_MS;
-use crate::spec::{Name, ValueRef};
+use crate::spec::{Name, ValueRef, convert};
 
 /// Limit on the unconfirmed commands that are remembered for a target.
 const MAX_EXPECTED: usize = 16;

@@ -10,10 +10,8 @@ use tidegate_base::units::Conversion;
 use tidegate_core::reported::OwnedReading;
 use tidegate_plugin::DeviceValue;
 
-use super::engine::RuleEngine;
-use super::index::InstanceKey;
 use super::input::Report;
-use crate::spec::{Name, Rule, ValueRef};
+use crate::spec::{Name, Rule, ValueRef, convert};
 
 /// A rule shows only one problem, so it need not know of every device.
 const MAX_MISMATCHES: usize = 100;
@@ -36,7 +34,7 @@ impl UnitRecord {
         self.mismatches.retain(|value, _| &*value.device != device);
     }
 
-    fn note(&mut self, rule: &Rule, report: &Report) {
+    pub(super) fn note(&mut self, rule: &Rule, report: &Report) {
         for reading in report.readings.iter().filter(|reading| reading.value.is_some()) {
             let mismatch = conversion(rule, report, reading).filter(|(found, _)| *found == Conversion::Impossible);
             let value = || ValueRef { device: report.device.clone(), value: reading.name.clone() };
@@ -63,15 +61,6 @@ fn conversion<'a>(rule: &'a Rule, report: &Report, reading: &OwnedReading) -> Op
     Some((Conversion::between(reported, unit), unit)).filter(|(found, _)| *found != Conversion::Identity)
 }
 
-/// Returns a value in another unit, or `None` if it is a number that cannot be converted.
-pub(super) fn convert(value: &DeviceValue, from: Option<&str>, to: Option<&str>) -> Option<DeviceValue> {
-    match (Conversion::between(from.unwrap_or_default(), to.unwrap_or_default()), value) {
-        (Conversion::Impossible, DeviceValue::Number(_)) => None,
-        (conversion, DeviceValue::Number(number)) => Some(DeviceValue::Number(conversion.apply(*number))),
-        _ => Some(value.clone()),
-    }
-}
-
 impl Report {
     /// The report as a rule sees it. It is copied only if a number changes.
     pub(super) fn in_units_of(&self, rule: &Rule) -> Cow<'_, Self> {
@@ -96,27 +85,5 @@ impl Report {
             reading.unit = unit.map(Name::from);
         }
         self
-    }
-}
-
-impl RuleEngine {
-    /// Like [`Report::in_units_of`], and updates the rule's problem.
-    pub(super) fn convert_for<'a>(&mut self, rule: &Name, report: &'a Report) -> Cow<'a, Report> {
-        let Some(running) = self.rules.get_mut(rule) else { return Cow::Borrowed(report) };
-        let converted = report.in_units_of(&running.rule);
-        if matches!(converted, Cow::Owned(_)) || running.units.problem().is_some() {
-            report.with_simultaneous().for_each(|report| running.units.note(&running.rule, report));
-        }
-        converted
-    }
-
-    /// Adds the rule's first units to the state of this instance, unless another has them already.
-    pub(super) fn save_first_units(&mut self, key: &InstanceKey) {
-        let Some(running) = self.rules.get_mut(&key.rule) else { return };
-        let count = running.rule.first_unit_count();
-        if count > running.units.saved_count {
-            running.units.saved_count = count;
-            self.step(key, &[], |step| step.instance.state.first_units = step.rule.first_units());
-        }
     }
 }

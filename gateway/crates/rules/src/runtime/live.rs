@@ -363,7 +363,10 @@ impl LiveRules {
     /// A person's command has the unit of its device. If that cannot be read, the number counts as it is.
     async fn add_device_units(&self, command: &mut ValueReport) {
         let inputs = &self.context.inputs;
-        for reading in command.readings.iter_mut().filter(|it| matches!(it.value, Some(DeviceValue::Number(_)))) {
+        for reading in &mut command.readings {
+            if !matches!(reading.value, Some(DeviceValue::Number(_))) {
+                continue;
+            }
             let Ok(Some(route)) = inputs.command_route(&self.tenant, command.device, &reading.name).await else {
                 continue;
             };

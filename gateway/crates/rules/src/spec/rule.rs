@@ -8,8 +8,7 @@ use tidegate_plugin::Expression;
 use super::action::{Action, ActionParser, Write};
 use super::fields::{Branch, OnUnknown, RuleSpec, parse_duration};
 use super::trigger::{MIN_INTERVAL_MS, Trigger};
-use super::units::ValueUnit;
-use super::values::{Derivation, Name, ValueRef, ValueSource, WILDCARD, is_identifier_char};
+use super::values::{Derivation, Name, ValueRef, ValueSource, ValueUnit, WILDCARD, is_identifier_char};
 
 const MAX_NAME_CHARS: usize = 64;
 /// The parameters that follow the aliases if an expression uses one of them.
@@ -121,7 +120,7 @@ impl Rule {
             sources,
             units: Vec::new(),
         };
-        rule.units = ValueUnit::parse_all(spec, &rule)?;
+        rule.units = rule.parse_units(spec)?;
         rule.choose_safe_branch(spec)?;
         rule.check_effectiveness()?;
         rule.check_leases()?;

@@ -14,7 +14,7 @@ use super::action::Action;
 use super::fields::RuleSpec;
 use super::rule::Rule;
 use super::trigger::Trigger;
-use super::values::{Name, ValueRef, WILDCARD};
+use super::values::{Name, ValueRef, ValueUnit, WILDCARD};
 
 /// In place of a unit: the one in which each device reports the value. With `*`, no reading is converted.
 pub const REPORTED_UNIT: &str = "reported";
@@ -22,53 +22,7 @@ const FIELD: &str = "units";
 /// A longer unit of a reading is not kept.
 const MAX_UNIT_BYTES: usize = 128;
 
-/// The unit of one value.
-#[derive(Debug)]
-pub(crate) struct ValueUnit {
-    /// With `*`, it also covers the value of that name on the devices that the rule names, which are instances too.
-    pub(crate) address: ValueRef,
-    unit: OnceLock<Name>,
-    /// Whether the definition gives no unit.
-    is_open: bool,
-    /// Whether the rule reads the value. A report of a value that it only sets fixes no unit.
-    is_read: bool,
-}
-
 impl ValueUnit {
-    pub(super) fn parse_all(spec: &RuleSpec, rule: &Rule) -> Result<Vec<Self>, InvalidInput> {
-        let invalid = |key: &str, reason: &str| InvalidInput::new(FIELD, format!("'{}' {reason}", shorten(key, 80)));
-        for (key, unit) in &spec.units {
-            if unit.len() > MAX_UNIT_BYTES || unit.contains(char::is_control) {
-                return Err(invalid(key, "must have a short unit, such as \"°C\""));
-            }
-            if key == WILDCARD && !is_open(unit) {
-                return Err(invalid(key, "can only be \"reported\"; give each DEVICE/VALUE its unit"));
-            }
-        }
-        let mut units = Vec::new();
-        for address in rule.unit_addresses() {
-            let mut written = rule.sharing_unit(address).filter_map(|value| spec.units.get(&value.to_string()));
-            let unit = written.next();
-            if written.any(|other| Some(other) != unit) {
-                return Err(invalid(
-                    &address.to_string(),
-                    "includes the other values of that name; give them one unit",
-                ));
-            }
-            let unit = unit.or(spec.units.get(WILDCARD)).map_or("", String::as_str);
-            if unit == REPORTED_UNIT && address.is_wildcard() {
-                continue;
-            }
-            units.push(Self {
-                address: address.clone(),
-                unit: if is_open(unit) { OnceLock::new() } else { OnceLock::from(Name::from(unit)) },
-                is_open: is_open(unit),
-                is_read: rule.reads().any(|(_, read)| covers(address, read)),
-            });
-        }
-        Ok(units)
-    }
-
     /// Returns the unit to convert a reading to, after taking that of the reading if it is the first.
     pub(crate) fn for_reading(&self, unit: &str) -> Option<&Name> {
         if self.is_read && !unit.is_empty() && unit.len() <= MAX_UNIT_BYTES {
@@ -87,6 +41,40 @@ fn covers(address: &ValueRef, other: &ValueRef) -> bool {
 }
 
 impl Rule {
+    pub(super) fn parse_units(&self, spec: &RuleSpec) -> Result<Vec<ValueUnit>, InvalidInput> {
+        let invalid = |key: &str, reason: &str| InvalidInput::new(FIELD, format!("'{}' {reason}", shorten(key, 80)));
+        for (key, unit) in &spec.units {
+            if unit.len() > MAX_UNIT_BYTES || unit.contains(char::is_control) {
+                return Err(invalid(key, "must have a short unit, such as \"°C\""));
+            }
+            if key == WILDCARD && !is_open(unit) {
+                return Err(invalid(key, "can only be \"reported\"; give each DEVICE/VALUE its unit"));
+            }
+        }
+        let mut units = Vec::new();
+        for address in self.unit_addresses() {
+            let mut written = self.sharing_unit(address).filter_map(|value| spec.units.get(&value.to_string()));
+            let unit = written.next();
+            if written.any(|other| Some(other) != unit) {
+                return Err(invalid(
+                    &address.to_string(),
+                    "includes the other values of that name; give them one unit",
+                ));
+            }
+            let unit = unit.or(spec.units.get(WILDCARD)).map_or("", String::as_str);
+            if unit == REPORTED_UNIT && address.is_wildcard() {
+                continue;
+            }
+            units.push(ValueUnit {
+                address: address.clone(),
+                unit: if is_open(unit) { OnceLock::new() } else { OnceLock::from(Name::from(unit)) },
+                is_open: is_open(unit),
+                is_read: self.reads().any(|(_, read)| covers(address, read)),
+            });
+        }
+        Ok(units)
+    }
+
     fn values_with_units(&self) -> impl Iterator<Item = &ValueRef> {
         self.reads().map(|(_, address)| address).chain(self.set_targets())
     }

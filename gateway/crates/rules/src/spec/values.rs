@@ -1,10 +1,11 @@
 //! The values that a rule reads, and how rules name and compare values.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use serde::{Deserialize, Serialize};
 use tidegate_base::json::InvalidInput;
+use tidegate_base::units::Conversion;
 use tidegate_csv::Series;
 use tidegate_plugin::DeviceValue;
 
@@ -99,6 +100,27 @@ pub(super) fn check_address_part(field: &str, name: &str) -> Result<(), InvalidI
 
 pub(crate) fn is_off(value: &DeviceValue) -> bool {
     value.as_on_off() == Some(false)
+}
+
+/// Returns a value in another unit, or `None` if it is a number that cannot be converted.
+pub(crate) fn convert(value: &DeviceValue, from: Option<&str>, to: Option<&str>) -> Option<DeviceValue> {
+    match (Conversion::between(from.unwrap_or_default(), to.unwrap_or_default()), value) {
+        (Conversion::Impossible, DeviceValue::Number(_)) => None,
+        (conversion, DeviceValue::Number(number)) => Some(DeviceValue::Number(conversion.apply(*number))),
+        _ => Some(value.clone()),
+    }
+}
+
+/// The unit of one value.
+#[derive(Debug)]
+pub(crate) struct ValueUnit {
+    /// With `*`, it also covers the value of that name on the devices that the rule names, which are instances too.
+    pub(crate) address: ValueRef,
+    pub(super) unit: OnceLock<Name>,
+    /// Whether the definition gives no unit.
+    pub(super) is_open: bool,
+    /// Whether the rule reads the value. A report of a value that it only sets fixes no unit.
+    pub(super) is_read: bool,
 }
 
 /// What an alias gives of a value's readings.

@@ -21,9 +21,8 @@ use tidegate_store::PreviousRun;
 use crate::logic::firing::{DeliveryOptions, Effect, is_default};
 use crate::logic::index::InstanceKey;
 use crate::logic::input::{CommandFailure, Report, TargetTraits};
-use crate::logic::units::convert;
 use crate::logic::values::MINUTE_MS;
-use crate::spec::{Action, Branch, Rule, Upkeep};
+use crate::spec::{Action, Branch, Rule, Upkeep, convert};
 
 pub(super) const MIN_BACKOFF_MS: i64 = 5_000;
 const MAX_BACKOFF_MS: i64 = 30 * MINUTE_MS;

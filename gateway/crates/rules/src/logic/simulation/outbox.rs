@@ -47,7 +47,7 @@ pub(super) fn prepare(
     request: CommandRequest,
     is_stored: bool,
 ) -> Result<Command, &'static str> {
-    let CommandRequest { action, timeout_ms, origin, options } = request;
+    let CommandRequest { action, timeout_ms, origin, options, .. } = request;
     let at_most_once = world.circuits[circuit].is_button();
     if at_most_once && (options.must_be_repeatable || !is_stored) {
         return Err("is sent at most once, and would be late or repeated");
