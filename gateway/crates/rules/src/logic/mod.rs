@@ -43,7 +43,7 @@ mod triggers;
 mod units;
 mod values;
 
-pub(crate) use self::counted_totals::{CountedTotals, HardwareChange};
+pub(crate) use self::counted_totals::CountedTotals;
 pub(crate) use self::engine::{RuleEngine, StateChange};
 pub(crate) use self::evaluator::SandboxEvaluator;
 pub(crate) use self::firing::{Cause, DeliveryOptions, Effect, Firing, alarm_owner};
