@@ -38,6 +38,23 @@ async fn a_new_total_has_the_whole_day_and_continues() {
 }
 
 #[tokio::test]
+async fn a_total_is_counted_again_in_another_unit() {
+    let clock = StoppedClock::at("2027-03-02T12:00:00Z");
+    let gateway = clock.gateway().start().await;
+    let meter = gateway.device("meter").await;
+    let settings = json!({"values": {"energy": {"unit": "Wh"}}});
+    gateway.put(&format!("/tidegate/v1/devices/id:{meter}/settings"), &settings).await.expect(200);
+    post(&gateway, &meter, "energy", &[("02T01:00", 90_000), ("02T06:00", 91_000), ("02T11:00", 92_500)]).await;
+    let value = format!("id:{meter}/energy");
+    for (unit, used) in [("Wh", json!(2500)), ("kWh", json!(2.5))] {
+        let values = json!({"used": {"value": value, "increase": "day"}});
+        let rule = json!({"values": values, "units": {&value: unit}, "when": "used < 0", "then": [{"event": "odd"}]});
+        put_rule(&gateway, "today", &rule).await;
+        wait_for_rule(&gateway, "today", "/instances/0/values", &json!({"used": used})).await;
+    }
+}
+
+#[tokio::test]
 async fn a_replaced_meter_adds_no_step_to_a_new_total_or_a_trial() {
     let clock = StoppedClock::at("2027-03-02T12:00:00Z");
     let gateway = clock.gateway().start().await;

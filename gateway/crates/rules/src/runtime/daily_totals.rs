@@ -10,11 +10,13 @@ use crate::logic::{CountedTotals, HardwareChange};
 use crate::spec::{Name, Rule, ValueRef, ValueSource};
 use crate::trial::count_today;
 
-/// Whether `after` has a total that `before` has not been counting.
+/// Whether `after` has a total that `before` has not been counting in the same unit.
 fn has_new_total(before: Option<&Rule>, after: &Rule) -> bool {
     let was_counted = |new: &ValueSource| {
         let is_same = |old: &ValueSource| old.address == new.address && old.derivation == new.derivation;
-        before.is_some_and(|before| before.sources.iter().any(is_same))
+        before.is_some_and(|before| {
+            before.sources.iter().any(is_same) && before.unit_of(&new.address) == after.unit_of(&new.address)
+        })
     };
     after.sources.iter().any(|source| source.is_daily() && !was_counted(source))
 }

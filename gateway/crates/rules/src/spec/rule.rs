@@ -170,6 +170,7 @@ impl Rule {
             until: None,
             reads_clock: false,
             on_unknown: None,
+            on_bad_value: None,
             repeat_ms: None,
             override_ms: None,
             actions: Vec::new(),

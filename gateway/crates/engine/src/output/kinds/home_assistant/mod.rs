@@ -75,7 +75,8 @@ pub struct HomeAssistantConfig {
     #[schemars(length(min = 1, max = MAX_LISTED_DEVICES))]
     pub devices: Option<Vec<String>>,
     /// The ids of the devices whose values Home Assistant may set, or `true` for all that are announced. At another
-    /// broker, any client that may publish on the command topics can then set them. Needs `ROLE_TIDEGATE_VALUE_SET`. Default: `false`.
+    /// broker, any client that may publish on the command topics can then set them. Needs
+    /// `ROLE_TIDEGATE_VALUE_SET`. Default: `false`.
     set_values: Option<SettableDevices>,
     /// The second level of the state topics: up to 64 letters, digits, `_` and `-`. Each gateway at a broker needs its
     /// own. Default: a random id that is part of the database.
