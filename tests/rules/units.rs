@@ -111,7 +111,7 @@ async fn obey_valve(client: &mut Mqtt5Client, celsius: &str) {
 async fn a_setpoint_is_typed_in_the_shown_unit_and_sent_in_the_devices() {
     let gateway = Gateway::start().await;
     let target = json!({"topic": "down/{device}", "min": 5, "max": 30, "step": 0.5, "unit": "°C"});
-    let settings = json!({"device": "{1}", "units": {"target": "°C"}, "commands": {"target": target}});
+    let settings = json!({"device": "{1}", "commands": {"target": target}});
     create_input(&gateway, "valves", &json!({"topic": "up/+", "decoder": {"plugin": "json", "settings": settings}}))
         .await;
     let mut client = connect_devices(&gateway).await;

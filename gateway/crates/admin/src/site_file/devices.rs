@@ -19,6 +19,7 @@ use super::field_errors::{DocumentPath, FieldError, Fields, into_fields, to_text
 use super::plan::{Planner, is_refusal};
 use super::toml_writer::format_key;
 use crate::AdminState;
+use crate::api::devices::command_units::assume_units_of_commands;
 use crate::api::devices::settings_checks::{inconvertible_units, rule_conflicts, unreported_values};
 use crate::api::rules::range_checks::ValueRanges;
 
@@ -67,6 +68,7 @@ impl DevicePlan {
         self.remaining.remove(&item.name);
         let Some(mut settings) = parse(planner, &item) else { return Ok(()) };
         let Some(target) = self.find_target(planner, &item).await? else { return Ok(()) };
+        assume_units_of_commands(app, tenant, &target, &mut settings).await?;
         let inconvertible = target.carry_over_units(app, tenant, &mut settings, UnchangedRange::AsWritten).await?;
         for address in target.replaced.iter().chain([&target.address]) {
             self.remaining.remove(address);

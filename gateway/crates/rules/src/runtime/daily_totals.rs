@@ -76,6 +76,7 @@ impl TenantRules {
     /// Damaged history must not keep a rule from running, so its totals then start from the current values.
     async fn count(&self, name: &Name, definition: &Definition, set: &RuleSet) -> Option<CountedTotals> {
         let rule = Rule::new(name, &definition.spec).ok()?.into_totals();
+        rule.restore_first_units(&definition.active()?.first_units());
         let counted = count_today(&self.context.app, self.tenant(), rule, &set.calendar).await;
         counted.inspect_err(|error| tracing::warn!(%error, rule = &**name, "today's totals cannot be read")).ok()
     }

@@ -59,6 +59,9 @@ impl TenantRules {
                 continue;
             }
             let rule = Arc::new(Rule::new(&name, &spec)?);
+            if let Some(Ok(previous)) = set.definitions.get(name.as_str()).map(|existing| &existing.rule) {
+                rule.restore_first_units(&previous.first_units());
+            }
             changed.push(rule.name.clone());
             set.definitions.insert(rule.name.clone(), Definition::new(spec, Ok(rule)));
         }

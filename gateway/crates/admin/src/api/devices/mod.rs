@@ -1,5 +1,6 @@
 //! `/tidegate/v1/devices`: the devices of the caller's tenant, with their current values and commands.
 
+pub(crate) mod command_units;
 pub(crate) mod commands;
 mod desired_values;
 pub(crate) mod device_json;

@@ -22,6 +22,7 @@ use tidegate_server::http::request::{PathParams, query};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
+use super::command_units::assume_units_of_commands;
 use super::settings_checks::{inconvertible_units, rule_conflicts, unreported_values};
 use super::{DEVICE_SETTINGS_PATH, TAG, device_address};
 use crate::api::rules::range_checks::ValueRanges;
@@ -139,6 +140,7 @@ async fn put(
     let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
     let address = stored_address(&app, tenant, address).await?;
     let target = SettingsTarget::find(&app, tenant, &address).await?;
+    assume_units_of_commands(&app, tenant, &target, &mut settings).await?;
     let inconvertible = target.carry_over_units(&app, tenant, &mut settings, range).await?;
     // A converted `min` can exceed a new `max`.
     let settings = DeviceSettings::parse(&settings.to_json())?;
