@@ -67,15 +67,15 @@ use tokio::sync::{Notify, watch};
 use self::limits::CommandLimits;
 use self::model::CommandOutcome;
 pub use self::model::{
-    CommandAction, CommandIssuer, CommandOptions, CommandRequest, CommandState, MAX_TIMEOUT_MS, RuleResult,
-    delete_statements,
+    CommandAction, CommandIssuer, CommandOptions, CommandRequest, CommandState, MAX_TIMEOUT_MS, RequestUnit,
+    RuleResult, delete_statements,
 };
 pub use self::operations::parse_set_request;
 use self::outbox::Outbox;
 pub use self::record::{CommandView, PendingValue};
 pub use self::route_loss::{ClosedTargets, CommandTarget, InputLoss, RouteLoss, RouteOutlook};
 pub use self::staging::{StagedCommands, convert_value};
-pub use self::units::{NumberUnits, RequestUnit, ShownSettable};
+pub use self::units::{NumberUnits, ShownSettable};
 use crate::Inputs;
 
 const TENANT_DELETED: &str = "the tenant was deleted";

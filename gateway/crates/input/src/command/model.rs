@@ -9,8 +9,6 @@ use tidegate_store::{Statement, Value};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::units::RequestUnit;
-
 /// A week, which is enough for a LoRaWAN device that listens once a day.
 pub const MAX_TIMEOUT_MS: i64 = 7 * 86_400_000;
 /// Reasons can quote plugins and devices.
@@ -33,6 +31,18 @@ pub struct CommandRequest {
     pub origin: CommandIssuer,
     /// What a rule asks for in addition.
     pub options: CommandOptions,
+}
+
+/// The unit of a requested number.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum RequestUnit {
+    /// The one that the device takes.
+    #[default]
+    Device,
+    /// The one that the device's page shows.
+    Shown,
+    /// Such as `°F`.
+    Named(String),
 }
 
 /// How a rule's command differs from a person's.

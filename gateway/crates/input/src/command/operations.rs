@@ -18,10 +18,9 @@ use tidegate_server::http::request::json_limits;
 use tidegate_store::Statement;
 
 use super::Commands;
-use super::RequestUnit;
 use super::model::{
     Command, CommandAction, CommandIssuer, CommandOptions, CommandOutcome, CommandRequest, CommandState,
-    MAX_TIMEOUT_MS, PostedOperation,
+    MAX_TIMEOUT_MS, PostedOperation, RequestUnit,
 };
 
 /// The id with which a decoder reports a refusal that does not say to which command it belongs.

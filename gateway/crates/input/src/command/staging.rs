@@ -25,12 +25,12 @@ use tokio::time::Instant;
 use super::limits::CommandPermit;
 use super::model::{
     Command, CommandAction, CommandBody, CommandIssuer, CommandOptions, CommandRequest, CommandState, MAX_TIMEOUT_MS,
-    Relay, SendPolicy,
+    Relay, RequestUnit, SendPolicy,
 };
 use super::outbox::PendingCommand;
 use super::record::{notification, to_operation};
 use super::route_loss::TARGET_CLOSED;
-use super::units::{ConvertedNumber, RequestUnit, to_device_unit};
+use super::units::{ConvertedNumber, to_device_unit};
 use super::{Commands, SharedOutbox, values};
 use crate::CommandRoute;
 

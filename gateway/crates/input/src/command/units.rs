@@ -14,24 +14,12 @@ use tidegate_plugin::{DeviceValue, Settable, SettableKind};
 
 use super::routes::CommandRoute;
 use super::values::{decimals_of, round_to_step};
-use crate::Inputs;
+use crate::registry::Inputs;
 
 /// The relative error that a conversion may have added to a bound.
 const BOUND_TOLERANCE: f64 = 1e-12;
 /// More decimals are only the error of a computation.
 const MAX_DECIMALS: usize = 9;
-
-/// The unit of a requested number.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum RequestUnit {
-    /// The one that the device takes.
-    #[default]
-    Device,
-    /// The one that the device's page shows.
-    Shown,
-    /// Such as `°F`.
-    Named(String),
-}
 
 /// The units of a number that can be set. Both are empty if none is known.
 #[derive(Clone, Debug, Default)]

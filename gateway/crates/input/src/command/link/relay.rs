@@ -9,9 +9,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::messages::{LinkCommand, SiteResult};
-use crate::command::RequestUnit;
 use crate::command::model::{
-    CommandAction, CommandIssuer, CommandOptions, CommandOutcome, CommandRequest, CommandState, Relay,
+    CommandAction, CommandIssuer, CommandOptions, CommandOutcome, CommandRequest, CommandState, Relay, RequestUnit,
 };
 use crate::command::{Commands, SharedOutbox};
 

@@ -25,7 +25,7 @@ fn readings_are_compared_and_printed_in_the_unit_of_the_rule() {
     site.read_in(2, "hall/t", 15.0, "°C");
     site.read_in(3, "hall/t", 64.0, "°F");
     site.read_in(4, "hall/t", 293.15, "K");
-    site.expect(4, &["2 heater true", "2 at 59", "4 heater false"]);
+    site.expect(4, &["2 heater on", "2 at 59", "4 heater off"]);
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn a_number_that_cannot_be_converted_is_not_compared_and_is_a_problem() {
     site.restart(3);
     assert_eq!(site.status(3, "rule")["problem"], problem);
     site.read_in(4, "hall/t", 10.0, "°C");
-    site.expect(4, &["4 heater true", "4 at 50"]);
+    site.expect(4, &["4 heater on", "4 at 50"]);
     assert_eq!(site.status(4, "rule")["problem"], json!(null));
 }
 
