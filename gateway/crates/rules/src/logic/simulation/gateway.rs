@@ -246,7 +246,7 @@ impl Gateway {
             }
         }
         let device = world.address(source.id());
-        let unit = if let Source::Sensor(circuit) = source { world.sensors[circuit].unit } else { None };
+        let unit = if let Source::Sensor(circuit) = source { Some(world.sensors[circuit].unit) } else { None };
         let to_write = |(name, value)| Write::Reading { device: device.clone(), name, value, unit, time_ms };
         let is_rejecting = world.store.is_rejecting;
         let readings = values.iter().filter(|_| !is_rejecting).cloned().map(to_write).collect();

@@ -23,7 +23,7 @@ use crate::spec::{Name, Rule};
 
 const MAX_ROUNDS: usize = 4;
 
-/// Stands in for the sandbox. It knows `x < 19` and `x > 21`.
+/// Stands in for the sandbox. It knows `x < NUMBER` and `x > NUMBER`.
 struct Comparisons;
 
 impl Evaluator for Comparisons {
@@ -32,7 +32,9 @@ impl Evaluator for Comparisons {
         for (rule, row) in rows {
             let number = row[0].as_ref().and_then(DeviceValue::as_number).unwrap();
             for (_, expression) in rule.expressions() {
-                let is_true = if expression.source().ends_with("< 19") { number < 19.0 } else { number > 21.0 };
+                let (comparison, limit) = expression.source().rsplit_once(' ').unwrap();
+                let limit: f64 = limit.parse().unwrap();
+                let is_true = if comparison.ends_with('<') { number < limit } else { number > limit };
                 results.push(Ok(DeviceValue::OnOff(is_true)));
             }
         }

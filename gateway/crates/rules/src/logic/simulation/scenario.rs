@@ -252,11 +252,11 @@ impl Scenario {
             Fault::SensorUnit => {
                 let sensor = &mut world.sensors[circuit];
                 // A message that waits would be delivered again in the new unit.
-                if sensor.unit.is_none() || !sensor.waiting.is_empty() {
+                if !world.circuits[circuit].has_state() || !sensor.waiting.is_empty() {
                     return false;
                 }
                 let unit = world.random.pick(&UNITS);
-                sensor.unit = Some(unit);
+                sensor.unit = unit;
                 self.remark(Some(circuit), format!("the sensor sends {unit}"));
             }
             Fault::Deletion => self.delete_rules(circuit),

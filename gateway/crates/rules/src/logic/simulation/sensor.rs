@@ -23,8 +23,8 @@ pub(super) struct Sensor {
     pub(super) is_bridged: bool,
     /// How far its clock is ahead, if it dates its readings.
     pub(super) clock_error_ms: Option<i64>,
-    /// The unit in which it sends a level. Events have none.
-    pub(super) unit: Option<&'static str>,
+    /// The unit in which it sends its numbers.
+    pub(super) unit: &'static str,
     value: f64,
     next_change_ms: i64,
     next_report_ms: i64,
@@ -45,7 +45,7 @@ impl Sensor {
             reports_only_changes: !circuit.has_state() || random.one_in(3),
             is_bridged: random.one_in(if circuit.is_button() { 2 } else { 4 }),
             clock_error_ms: None,
-            unit: circuit.has_state().then_some(UNITS[0]),
+            unit: UNITS[0],
             value: 0.0,
             next_change_ms: if circuit.has_sensor() { now_ms + MINUTE_MS } else { i64::MAX },
             next_report_ms: i64::MAX,

@@ -330,7 +330,7 @@ fn deliver_readings(gateway: &mut Gateway, world: &mut World, circuit: usize) {
                 world.coverage.count("reading with a corrected time");
             }
         }
-        let conversion = Conversion::between(UNITS[0], world.sensors[circuit].unit.unwrap_or_default());
+        let conversion = Conversion::between(UNITS[0], world.sensors[circuit].unit);
         let values = vec![("x".into(), DeviceValue::Number(conversion.apply(value)))];
         let is_stored = gateway.receive(world, Source::Sensor(circuit), values, time_ms, arrival);
         world.sensors[circuit].quality.note_reading(value, is_stored, world.clock.true_ms);

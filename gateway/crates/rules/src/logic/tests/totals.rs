@@ -75,16 +75,19 @@ fn a_jump_with_the_first_unit_is_not_counted() {
         let mut site = Site::from_guide(&["energy"]);
         site.read("meter/energy", &[(0, 1), (1, 2), (2, 3)]);
         site.restart(3);
-        read_in(&mut site, 3, "meter/energy", first, "Wh");
-        read_in(&mut site, 4, "meter/energy", first + 1.0, "Wh");
+        read_in(&mut site, 3, "meter/energy", first, "kWh");
+        read_in(&mut site, 4, "meter/energy", first + 1.0, "kWh");
         assert_eq!(site.status(4, "energy")["instances"][0]["values"]["used"], used);
         assert_eq!(notices(&site, 4).contains("from 3 to 4000 is not counted"), has_notice);
     }
 }
 
 #[test]
-fn a_total_keeps_its_unit_or_says_that_it_cannot() {
-    let mut site = Site::from_guide(&["energy"]);
+fn a_total_of_unconverted_readings_keeps_its_unit_or_says_that_it_cannot() {
+    let mut site = Site::from_guide(&[]);
+    let rule = json!({"values": {"used": {"value": "*/energy", "increase": "day"}}, "units": {"*": "reported"},
+        "then": [{"store": "*/today", "compute": "used"}]});
+    site.put(0, "energy", &rule);
     read_in(&mut site, 0, "meter/energy", 122.0, "kWh");
     read_in(&mut site, 1, "meter/energy", 123.0, "kWh");
     site.restart(2);
