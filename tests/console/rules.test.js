@@ -9,6 +9,9 @@ const STEP_MS = 20 * 60_000;
 const STEPS_PER_DAY = 72;
 const DAILY_PEAKS = [28, 33, 35, 29, 26, 32, 34];
 
+/** What the gateway adds to a rule that reads the temperature. */
+const UNITS = { "inside/temperature": "°C" };
+
 const VENTILATE = {
   values: { t: "inside/temperature" },
   when: "t > 30",
@@ -98,7 +101,7 @@ test("rules", async (t) => {
     await row("Alarm: Too hot: 41 °C").waitFor();
     assert.equal(await markCount(), 1);
     await checkPage(page, "rule-form");
-    assert.deepEqual(await stored("ventilate"), VENTILATE);
+    assert.deepEqual(await stored("ventilate"), { ...VENTILATE, units: UNITS });
   });
 
   await t.test("edits survive a reload and a refusal, and do not overwrite a change made elsewhere", async () => {
@@ -167,7 +170,7 @@ test("rules", async (t) => {
     await seePage("dim");
     await see("Set lamp/level to 80, enforced, refreshed every 30s");
     await see("Declared. The safe branch is “else”.");
-    assert.deepEqual(await stored("dim"), { ...rule, safe: "else", then: [{ ...lamp, enforce: true }] });
+    assert.deepEqual(await stored("dim"), { ...rule, units: UNITS, safe: "else", then: [{ ...lamp, enforce: true }] });
   });
 
   await t.test("a rule with a plugin is entered as JSON, and listed on the plugin's page", async () => {
