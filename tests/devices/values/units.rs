@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::{DEVICES, MEASUREMENTS, SERIAL, create_device, get_device};
 use crate::devices::inputs::connect;
 use crate::harness::{Gateway, MockEndpoint, SeededRng};
-use crate::rules::wait_for_json;
+use crate::rules::{put_rule, wait_for_json};
 use crate::storage::history::compact;
 use crate::storage::upgrades::write_database;
 
@@ -67,7 +67,7 @@ async fn history(gateway: &Gateway, device: &str) -> (String, Vec<f64>) {
 
 /// The first column of an InfluxQL query of the gateway's own values.
 async fn select(gateway: &Gateway, column: &str) -> Vec<f64> {
-    let path = format!("/influx/query?db=tidegate&q=SELECT+{column}+FROM+p");
+    let path = format!("/influx/query?db=tidegate&q=SELECT+{column}+FROM+p+WHERE+device%3D'meter'");
     let result = gateway.get(&path).await.expect(200).json();
     let rows = result["results"][0]["series"][0]["values"].as_array().unwrap_or_else(|| panic!("{result}"));
     rows.iter().map(|row| row[1].as_f64().unwrap()).collect()
@@ -100,16 +100,27 @@ async fn every_reader_agrees_on_a_quantity_in_mixed_units() {
     println!("UNITS_SEED={}", rng.seed());
     let (gateway, centre) = tokio::join!(Gateway::with_config(CONFIG), Gateway::start());
     let (mut influx, mut plain) = tokio::join!(MockEndpoint::start(), MockEndpoint::start());
+    let mut windows = MockEndpoint::start().await;
+    let transforms = json!([
+        {"plugin": "window", "settings": {"seconds": 1, "graceSeconds": 0}},
+        {"plugin": "unit-conversion", "settings": {"value": "p", "unit": "kW"}},
+    ]);
     let mut meter = Meter::create(&gateway).await;
-    let site = json!({
+    let mut site = json!({
         "devices": {"meter": {"values": {"p": {"unit": "kW", "assumedUnit": "W"}}}},
         "outputs": {
             "influx": influx_output(&influx),
             "plain": {"uri": plain.url("/"), "format": "values"},
+            "windows": {"uri": windows.url("/"), "format": "values", "transforms": transforms},
             "home": {"format": "homeassistant", "gatewayId": "box"},
         },
     });
+    for name in ["influx", "plain", "windows"] {
+        site["outputs"][name]["device"] = json!("meter");
+    }
     gateway.put(SITE, &site).await.expect(200);
+    let rule = json!({"values": {"p": "meter/p"}, "then": [{"store": "rule/p", "compute": "p", "unit": "kW"}]});
+    put_rule(&gateway, "copy", &rule).await.expect(201);
     link_to_centre(&gateway, &centre).await;
     let mut home = connect(&gateway, "home-assistant").await;
     home.subscribe("tidegate/box/meter/p", 0).await;
@@ -132,6 +143,21 @@ async fn every_reader_agrees_on_a_quantity_in_mixed_units() {
     assert_eq!(take_lines(&mut influx, lines.len()).await, lines);
     let messages = plain.take(expected.len()).await;
     assert_eq!(Vec::from_iter(messages.iter().map(|message| kilowatts(&message.json()))), expected);
+    let mut count = 0;
+    let mut sum = 0.0;
+    while count < READINGS {
+        let window = windows.next().await.json();
+        let aggregates = &window["aggregates"]["p"];
+        let readings = aggregates["count"].as_u64().unwrap();
+        let range = [count, count + readings - 1].map(|index| Some(expected[index as usize]));
+        assert_eq!([aggregates["min"].as_f64(), aggregates["max"].as_f64()], range, "{window}");
+        assert_eq!(window["units"]["p"], "kW");
+        sum += window["values"]["p"].as_f64().unwrap() * readings as f64;
+        count += readings;
+    }
+    assert!((sum - expected.iter().sum::<f64>()).abs() < 1e-6, "{sum}");
+    wait_for_json(&gateway, &format!("{DEVICES}/rule"), "/values/p", &json!({"value": last})).await;
+    assert_eq!(history(&gateway, "rule").await, ("kW".to_owned(), expected.clone()));
     while String::from_utf8(home.receive().await.payload).unwrap().parse::<f64>().unwrap() != last {}
     home.subscribe("homeassistant/sensor/+/+/config", 0).await;
     while !String::from_utf8(home.receive().await.payload).unwrap().contains(r#""unit_of_measurement":"kW""#) {}
