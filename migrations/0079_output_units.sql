@@ -1,8 +1,9 @@
 -- The unit of each series that an output writes to InfluxDB. See gateway/crates/engine/src/output/formats/influx/units.rs.
 CREATE TABLE influx_unit(
-  push   INTEGER NOT NULL, -- push.id
-  series INTEGER NOT NULL, -- a hash of the device and the value
-  unit   TEXT NOT NULL,    -- empty for that of readings without a unit
+  push      INTEGER NOT NULL, -- push.id
+  series    INTEGER NOT NULL, -- a hash of the device and the value
+  unit      TEXT NOT NULL,    -- empty for that of readings without a unit
+  converted INTEGER NOT NULL, -- 1 if the first reading was converted to it
   PRIMARY KEY(push, series)
 ) STRICT;
 CREATE TRIGGER push_influx_units AFTER DELETE ON push BEGIN

@@ -176,7 +176,7 @@ async fn settings_are_edited_by_any_address_and_belong_to_their_tenant() {
     assert!(error.contains("--unset hidden"), "{error}");
     let printed = run(&gateway, &format!("device configure id:{id} levle --max 9.5 --hidden")).unwrap();
     assert_has(&printed, &["device: tank", "levle - - - - 9.5 - true", "did you mean 'level'?"]);
-    run(&gateway, "device configure tank level --unit cm --max-age 90m --class gauge").unwrap();
+    run(&gateway, "device configure tank level --unit cm --ignored-unit u --max-age 90m --class gauge").unwrap();
     run(&gateway, "device configure tank levle --unset all").unwrap();
     run(&gateway, "device configure tank level --unset maxAge,class").unwrap();
     run(&gateway, "device configure tank --name Cistern").unwrap();
@@ -186,7 +186,7 @@ async fn settings_are_edited_by_any_address_and_belong_to_their_tenant() {
     let stored = gateway.get(&format!("{SETTINGS}/id:{id}")).await.expect(200).json();
     assert_eq!(
         stored,
-        json!({"device": "tank", "objectId": id, "name": "Cistern", "values": {"level": {"unit": "cm"}}})
+        json!({"device": "tank", "objectId": id, "name": "Cistern", "values": {"level": {"unit": "cm", "ignoredUnit": "u"}}})
     );
     assert_eq!(gateway.put(&format!("{SETTINGS}/tank"), &stored).await.expect(200).json(), stored);
     assert_has(&run(&gateway, "device settings").unwrap(), &["tank yes Cistern - level"]);

@@ -9,7 +9,7 @@ use super::{DEVICES, MEASUREMENTS, SERIAL, create_device, get_device};
 use crate::devices::inputs::connect;
 use crate::harness::{Gateway, MockEndpoint, SeededRng};
 use crate::rules::{put_rule, wait_for_json};
-use crate::storage::history::compact;
+use crate::storage::history::{compact, select_number};
 use crate::storage::upgrades::write_database;
 
 const CONFIG: &str = "[push]\nallowed_networks = '127.0.0.0/8'\nretry_seconds = 1";
@@ -37,6 +37,8 @@ impl Meter {
 
     async fn send(&mut self, gateway: &Gateway, number: f64, unit: &str) {
         self.time = Timestamp::now().max(self.time + SignedDuration::from_millis(1));
+        // As a device writes it, without the fraction `.0`.
+        let number: Value = number.to_string().parse().unwrap();
         let series = if unit.is_empty() { json!({"value": number}) } else { json!({"value": number, "unit": unit}) };
         let time = format!("{:.3}", self.time);
         let body = json!({"source": {"id": self.id}, "type": "t", "time": time, "p": {"p": series}});
@@ -87,7 +89,9 @@ fn kilowatts(message: &Value) -> f64 {
 
 async fn link_to_centre(gateway: &Gateway, centre: &Gateway) {
     let variables = centre.run(&["site", "enrol", "north", "--central", &format!("http://{}", centre.addr)], "").1;
-    let file = "[outputs.central]\nuri = '${central}'\nformat = 'tidegate'\nuser = '${site}'\n\
+    let file = "[variables]\nsite = { type = 'string' }\ncentral = { type = 'string' }\n\
+                central_key = { type = 'string', secret = true }\n\
+                [outputs.central]\nuri = '${central}'\nformat = 'tidegate'\nuser = '${site}'\n\
                 password = '${central_key}'\nbatch = { maxDelayMs = 0 }";
     fs::write(gateway.path("site.toml"), file).unwrap();
     fs::write(gateway.path("variables.toml"), variables).unwrap();
@@ -183,6 +187,7 @@ async fn every_reader_agrees_on_a_quantity_in_mixed_units() {
         expected.drain(..2);
         compact(&gateway).await;
     }
+    assert!(select_number(&gateway, "SELECT count(*) FROM measurement_chunk").await > 0);
     let path = format!("{DEVICES}/meter/values/p/readings?above=11000&unit=W&dryRun=true");
     let preview = gateway.call("DELETE", &path).await.expect(200).text();
     let preview: Value = serde_json::from_str(preview.lines().last().unwrap()).unwrap();

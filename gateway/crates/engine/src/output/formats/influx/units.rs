@@ -38,11 +38,18 @@ pub trait UnitSettings {
     fn shown_unit<'a>(&'a self, name: &str, declared: &'a str) -> &'a str;
 }
 
+/// The unit of one series.
+struct SeriesUnit {
+    unit: Box<str>,
+    /// Whether the first reading was converted to it. Otherwise the series has the device's own numbers, and `unit` is
+    /// what its readings declare. It then follows a correction in the device's settings, which changes no number.
+    is_converted: bool,
+}
+
 #[derive(Default)]
 struct UnitIndex {
-    /// By the hash of a device and a value. A unit is kept as a reading would declare it, so that it follows a
-    /// correction in the device's settings, which changes no number.
-    units: FastHashMap<i64, Box<str>>,
+    /// By the hash of a device and a value.
+    units: FastHashMap<i64, SeriesUnit>,
     unsaved: BTreeSet<i64>,
 }
 
@@ -67,9 +74,13 @@ impl InfluxUnits {
     }
 
     pub(crate) async fn load(readers: &SqlitePool, output_id: u64) -> Result<Self, StoreError> {
-        let sql = "SELECT series, unit FROM influx_unit WHERE push = ?";
-        let rows: Vec<(i64, String)> = sqlx::query_as(sql).bind(output_id.cast_signed()).fetch_all(readers).await?;
-        let units = rows.into_iter().map(|(series, unit)| (series, unit.into())).collect();
+        let sql = "SELECT series, unit, converted FROM influx_unit WHERE push = ?";
+        let rows: Vec<(i64, String, bool)> =
+            sqlx::query_as(sql).bind(output_id.cast_signed()).fetch_all(readers).await?;
+        let units = rows
+            .into_iter()
+            .map(|(series, unit, is_converted)| (series, SeriesUnit { unit: unit.into(), is_converted }))
+            .collect();
         Ok(Self { output_id, index: Mutex::new(UnitIndex { units, unsaved: BTreeSet::new() }) })
     }
 
@@ -87,9 +98,13 @@ impl InfluxUnits {
             return None;
         }
         let series = std::mem::take(&mut index.unsaved);
-        let rows: serde_json::Value = series.iter().map(|key| serde_json::json!([key, index.units[key]])).collect();
-        let sql = "INSERT OR REPLACE INTO influx_unit(push, series, unit)
-                   SELECT push.id, value ->> 0, value ->> 1 FROM push, json_each(?2) WHERE push.id = ?1";
+        let to_row = |key: &i64| {
+            let SeriesUnit { unit, is_converted } = &index.units[key];
+            serde_json::json!([key, unit, is_converted])
+        };
+        let rows: serde_json::Value = series.iter().map(to_row).collect();
+        let sql = "INSERT OR REPLACE INTO influx_unit(push, series, unit, converted)
+                   SELECT push.id, value ->> 0, value ->> 1, value ->> 2 FROM push, json_each(?2) WHERE push.id = ?1";
         let values = vec![Value::Int(self.output_id.cast_signed()), Value::Text(rows.to_string())];
         Some((series, Statement { sql, values }))
     }
@@ -103,7 +118,7 @@ impl DeviceSeries<'_> {
         let mut index = self.units.index.lock();
         let known = index.units.get(&key);
         if let Some(known) = known {
-            let target = self.unit_of(name, known);
+            let target = if known.is_converted { &known.unit } else { self.unit_of(name, &known.unit) };
             // A series of numbers without a unit is taken to be in the first unit that appears.
             if !target.is_empty() || unit.is_empty() {
                 return Conversion::between(unit, target);
@@ -112,13 +127,14 @@ impl DeviceSeries<'_> {
         let is_new = known.is_none();
         let settings = self.settings.filter(|_| is_new && (self.follows_page)());
         let target = settings.map_or(unit, |settings| settings.shown_unit(&name.displayed(), unit));
+        let conversion = Conversion::between(unit, target);
         if !is_new || index.units.len() < MAX_SERIES {
-            let is_assumed =
-                Conversion::between(unit, target) == Conversion::Identity && self.unit_of(name, "") == unit;
-            index.units.insert(key, if is_assumed { Box::default() } else { target.into() });
+            let is_converted = conversion != Conversion::Identity;
+            let is_assumed = !is_converted && self.unit_of(name, "") == unit;
+            index.units.insert(key, SeriesUnit { unit: if is_assumed { "" } else { target }.into(), is_converted });
             index.unsaved.insert(key);
         }
-        Conversion::between(unit, target)
+        conversion
     }
 
     fn unit_of<'u>(&'u self, name: ValueName<'_>, declared: &'u str) -> &'u str {
@@ -176,6 +192,26 @@ mod tests {
         let readings = [("W", Some(Settings("W", "kW"))), ("W", Some(Settings("W", "W")))];
         assert_eq!(write(true, &readings), [Some(0.002); 2]);
         assert_eq!(write(false, &readings), [Some(2.0); 2]);
+    }
+
+    #[test]
+    fn a_series_can_have_the_unit_that_its_readings_declare_by_mistake() {
+        struct Corrected;
+
+        impl UnitSettings for Corrected {
+            fn unit_of<'a>(&'a self, _name: &str, _declared: &'a str) -> &'a str {
+                "W"
+            }
+
+            fn shown_unit<'a>(&'a self, _name: &str, _declared: &'a str) -> &'a str {
+                "kW"
+            }
+        }
+
+        let units = InfluxUnits::new(1);
+        let series = DeviceSeries { units: &units, device: "d", settings: Some(&Corrected), follows_page: &|| true };
+        let write = || series.conversion(ValueName { fragment: "p", series: "p" }, "W").apply(2.0);
+        assert_eq!([write(), write()], [0.002; 2]);
     }
 
     #[test]
