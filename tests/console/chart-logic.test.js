@@ -52,14 +52,15 @@ test("long ranges use steps that the summaries of days can serve", () => {
   assert.deepEqual(spans.map((span) => barPeriod(span)), ["hour", "day", "day", "week", "month"]);
 });
 
-test("a line has the gateway's gaps, and those of a regular device that falls silent", () => {
+test("a line has only the gateway's gaps", () => {
   /** Each character is a step: a digit counts its readings, a dash holds the last one, and a space is a gap. */
   const stepsOf = (text, factor = 1) => [...text].flatMap((char, start) =>
     (char === " " ? [] : { start, end: start + 1, cells: char === "-" ? [1, null, null, null] : [1, 1, 1, char * factor] }));
   const gaps = (...rows) => linePoints(...rows).flatMap(([time, value]) => (value === null ? time : []));
-  assert.deepEqual(gaps(stepsOf("111-11", 1440)), [3]);
+  assert.deepEqual(gaps(stepsOf("111 11", 1440)), [3]);
   assert.deepEqual(gaps(stepsOf("111-11")), []);
-  assert.deepEqual(gaps(stepsOf("1-1-1-1-1------------1")), [9]);
+  assert.deepEqual(gaps(stepsOf("1-1-1-1-1------------1")), []);
+  assert.equal(linePoints(stepsOf("1-1-1-1-1------------1")).length, 18, "only the long silence is held");
   assert.deepEqual(gaps(stepsOf("1--- 1")), [4]);
   assert.equal(linePoints(stepsOf("1-----91411------------1--")).length, 26, "only changes are reported");
   const readings = [0.5, 3.5].map((time) => ({ start: time, end: time, cells: [1] }));

@@ -4,8 +4,8 @@
 /** @typedef {{start: number, end: number, cells: any[]}} Row A reading, or a step with one cell for each aggregate. */
 
 export const LINE_AGGREGATES = "average,min,max,count";
-/** The silence of a device that reports at regular times is a gap if it is this many times as long as usual. */
-const GAP_FACTOR = 5;
+/** The readings of a regular sensor are joined directly if they are at most this many usual intervals apart. */
+const JOIN_FACTOR = 5;
 /** Fewer readings do not show whether they are regular. */
 const MIN_REGULAR_ROWS = 5;
 
@@ -37,7 +37,7 @@ export function toPoint({ start, end, cells: [average, min, max, count] }) {
 }
 
 /**
- * The times for which the gateway has no average, because the value was unavailable, offline or too old.
+ * The times for which the gateway has no average, because the value was stale or unavailable.
  * @param {Row[]} steps
  */
 function gapsOf(steps) {
@@ -47,34 +47,39 @@ function gapsOf(steps) {
 }
 
 /**
- * The longest silence that is no gap. There is no limit for a sensor that reports only changes.
+ * The longest distance at which readings are joined by a slope. It is 0 for a sensor that reports only changes.
  * @param {Row[]} rows Those with readings.
  */
-function silenceLimit(rows) {
+function joinLimit(rows) {
   const distances = rows.slice(1).map(({ start }, index) => start - rows[index].start);
   const counts = rows.map(({ cells }) => cells[3] ?? 1);
   const usualDistance = quantile(distances, 0.9);
   const usualCount = quantile(counts, 0.25);
   const isRegular = rows.length >= MIN_REGULAR_ROWS && usualDistance <= 2 * quantile(distances, 0.1) &&
     quantile(counts, 0.75) <= 1.25 * usualCount + 1;
-  return isRegular ? (GAP_FACTOR * usualDistance) / usualCount : Infinity;
+  return isRegular ? (JOIN_FACTOR * usualDistance) / usualCount : 0;
 }
 
 /**
- * Holds a sensor that reports only changes, and interrupts the line at gaps.
+ * Holds a reading through a long silence, and interrupts the line at the gateway's gaps.
  * @param {Row[]} steps With `LINE_AGGREGATES`.
  * @param {Row[]} [readings] To be drawn in place of the steps that contain them.
  * @returns {Point[]}
  */
 export function linePoints(steps, readings) {
   const reported = readings ?? steps.filter(({ cells }) => cells[3]);
-  const limit = silenceLimit(reported);
-  const held = limit === Infinity ? steps.filter(({ cells }) => !cells[3]) : [];
+  const limit = joinLimit(reported);
+  let following = 0;
+  const held = steps.filter(({ start, cells }) => {
+    while (reported[following]?.start <= start) following += 1;
+    const silence = (reported[following]?.start ?? steps.at(-1).end) - (reported[following - 1]?.end ?? steps[0].start);
+    return !cells[3] && silence > limit;
+  });
   const rows = [...reported, ...held].sort((a, b) => a.start - b.start);
   const gaps = gapsOf(steps);
   return rows.flatMap((row, index) => {
     const next = rows[index + 1]?.start;
-    const hasGap = next - row.end > limit || gaps.some(({ start }) => row.start < start && start <= next);
+    const hasGap = gaps.some(({ start }) => row.start < start && start <= next);
     return hasGap ? [toPoint(row), [row.end, null]] : [toPoint(row)];
   });
 }
