@@ -59,6 +59,8 @@ async fn a_rule_keeps_the_unit_that_was_shown_when_the_page_or_the_sender_change
     );
     assert_eq!(status["activeCount"], 0);
 
+    let trial = gateway.post("/tidegate/v1/rule-trials", &json!({"name": "high"})).await.expect(200).text();
+    assert_contains(&trial, &["meter/p has readings that cannot be converted to the rule's unit"]);
     let csv = "time,p [W]\n2026-07-01 12:00,2000\n2026-07-01 12:01,6500";
     for request in [json!({"name": "high"}), json!({"name": "high", "csv": csv})] {
         let trial = gateway.post("/tidegate/v1/rule-trials", &request).await.expect(200).json();
@@ -86,6 +88,9 @@ async fn a_rule_whose_unit_is_ambiguous_is_refused() {
     }
     let refusal = put_rule(&gateway, "each", &high_power("*/p")).await.expect(422).text();
     assert_contains(&refusal, &["is in W on some devices and in kW on others"]);
+    post_reading(&gateway, &create_device(&gateway, "fan").await, 1.0, "%").await;
+    let refusal = put_rule(&gateway, "each", &high_power("*/p")).await.expect(422).text();
+    assert_contains(&refusal, &["is in % on some devices"]);
 }
 
 #[tokio::test]

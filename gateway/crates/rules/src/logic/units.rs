@@ -11,7 +11,7 @@ use tidegate_core::reported::OwnedReading;
 use tidegate_plugin::DeviceValue;
 
 use super::input::Report;
-use crate::spec::{Name, Rule, ValueRef, convert};
+use crate::spec::{Name, Rule, Trigger, ValueRef, convert};
 
 /// A rule shows only one problem, so it need not know of every device.
 const MAX_MISMATCHES: usize = 100;
@@ -58,7 +58,12 @@ fn conversion<'a>(rule: &'a Rule, report: &Report, reading: &OwnedReading) -> Op
     let is_of_device = |value: &ValueRef| value.is_wildcard() || report.addresses().any(|own| *own == value.device);
     let own = rule.units.iter().find(|own| own.address.value == reading.name && is_of_device(&own.address))?;
     let unit = own.for_reading(reported)?;
-    Some((Conversion::between(reported, unit), unit)).filter(|(found, _)| *found != Conversion::Identity)
+    match Conversion::between(reported, unit) {
+        Conversion::Identity => None,
+        // Any reading ends a silence.
+        Conversion::Impossible if matches!(rule.trigger, Trigger::Silence { .. }) => None,
+        found => Some((found, unit)),
+    }
 }
 
 impl Report {

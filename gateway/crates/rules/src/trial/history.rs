@@ -1,9 +1,10 @@
 //! Reads the stored values of a rule, in the order of their times.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use tidegate_base::message::Tenant;
 use tidegate_base::process::supervisor::supervised_thread;
 use tidegate_base::reading::DiscreteValue;
@@ -70,8 +71,10 @@ pub(super) async fn open(app: &App, tenant: &Tenant, rule: &Rule, period: Period
         }
     }
     let reader = HistoryReader::new(stored, &(period.from_ms..period.to_ms + 1), None);
-    let samples =
-        SampleReader { reader, series_of_value, inconvertible: BTreeSet::new() }.read_ahead(app.long_reads.clone());
+    let reader =
+        SampleReader { reader, series_of_value, inconvertible: BTreeSet::new(), inconvertible_series: Arc::default() };
+    let inconvertible_series = reader.inconvertible_series.clone();
+    let samples = reader.read_ahead(app.long_reads.clone());
     changes.sort_unstable();
     Ok(SampleSource {
         period,
@@ -79,6 +82,7 @@ pub(super) async fn open(app: &App, tenant: &Tenant, rule: &Rule, period: Period
         expiries,
         samples: Box::new(samples),
         hardware_changes: changes.into(),
+        inconvertible_series,
         warnings,
     })
 }
@@ -98,6 +102,8 @@ struct SampleReader {
     series_of_value: Vec<usize>,
     /// The values whose current readings cannot be converted. As in a live rule, they count as unavailable.
     inconvertible: BTreeSet<usize>,
+    /// See [`SampleSource::inconvertible_series`].
+    inconvertible_series: Arc<Mutex<BTreeSet<usize>>>,
 }
 
 impl SampleReader {
@@ -130,13 +136,13 @@ impl SampleReader {
             let Some((entry, _)) = self.reader.pop() else { return Ok(false) };
             let value = match entry.data {
                 EntryData::Notice(notice) => {
-                    match *notice {
-                        Notice::Unit { conversion: Conversion::Impossible, .. } => {
-                            self.inconvertible.insert(entry.value)
-                        }
-                        Notice::Unit { .. } => self.inconvertible.remove(&entry.value),
-                        _ => false,
-                    };
+                    let Notice::Unit { conversion, .. } = *notice else { continue };
+                    if conversion == Conversion::Impossible {
+                        self.inconvertible.insert(entry.value);
+                        self.inconvertible_series.lock().insert(self.series_of_value[entry.value]);
+                    } else {
+                        self.inconvertible.remove(&entry.value);
+                    }
                     continue;
                 }
                 EntryData::Number { .. } if self.inconvertible.contains(&entry.value) => None,

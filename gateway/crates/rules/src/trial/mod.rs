@@ -118,6 +118,7 @@ impl RuleTrialRequest<'_> {
             expiries: Vec::new(),
             samples: Box::new(samples.map(Ok)),
             hardware_changes: VecDeque::new(),
+            inconvertible_series: Arc::default(),
             warnings,
         })
     }

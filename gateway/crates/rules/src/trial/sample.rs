@@ -1,7 +1,9 @@
 //! The timed values that a trial runs on.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tidegate_csv::Sample;
 use tidegate_store::StoreError;
 
@@ -42,5 +44,7 @@ pub(super) struct SampleSource {
     pub(super) samples: Box<dyn Iterator<Item = Result<Sample, StoreError>>>,
     /// The times from which a series comes from other hardware, with its index. Oldest first.
     pub(super) hardware_changes: VecDeque<(i64, usize)>,
+    /// The series with readings that cannot be converted to the rule's unit. It grows while the samples are read.
+    pub(super) inconvertible_series: Arc<Mutex<BTreeSet<usize>>>,
     pub(super) warnings: Vec<String>,
 }

@@ -217,6 +217,11 @@ impl Simulation {
             self.report.end_early(self.now_ms.unwrap_or(self.source.period.from_ms));
         }
         self.report.finish(&self.rule, &self.source.series);
+        if let Some(series) = self.source.inconvertible_series.lock().first() {
+            let value = &self.source.series[*series];
+            let warning = format!("{value} has readings that cannot be converted to the rule's unit, and are left out");
+            self.report.warnings.push(warning);
+        }
         self.report
     }
 }

@@ -21,7 +21,7 @@ const DEVICES_PER_READ: usize = 32;
 /// The units of one value, on all the devices that its address means.
 #[derive(Clone, Default)]
 struct FoundUnits {
-    /// What the pages show, without the units that nothing can be converted to.
+    /// What the pages show.
     shown: BTreeSet<String>,
     /// A unit that a page shows, and that the readings may not have.
     converted: Option<String>,
@@ -31,11 +31,11 @@ impl FoundUnits {
     /// `declared` is `None` if the device has not reported the value.
     fn add(&mut self, settings: &ValueSettings, declared: Option<&str>) {
         let shown = settings.shown_unit(declared.unwrap_or_default());
-        if !is_convertible(shown) {
+        if shown.is_empty() {
             return;
         }
         let is_same = |other: &str| Conversion::between(other, shown) == Conversion::Identity;
-        if !declared.is_some_and(|declared| is_same(settings.unit_of(declared))) {
+        if is_convertible(shown) && !declared.is_some_and(|declared| is_same(settings.unit_of(declared))) {
             self.converted = Some(shown.to_owned());
         }
         if !self.shown.iter().any(|other| is_same(other)) {
@@ -118,7 +118,8 @@ impl<'a> UnitResolver<'a> {
         if let Some(converted) = found.converted.filter(|_| self.is_site_file) {
             return Err(refusal(format!("is shown in {converted}, but may be reported in another unit"), &converted));
         }
-        Ok(Some(unit))
+        // A unit such as % would only clutter the rule, which keeps it from its first reading anyway.
+        Ok(is_convertible(&unit).then_some(unit))
     }
 
     async fn find(&mut self, value: &ValueRef) -> Result<FoundUnits, ApiError> {

@@ -92,6 +92,15 @@ fn a_number_that_cannot_be_converted_is_not_compared_and_is_a_problem() {
 }
 
 #[test]
+fn a_reading_in_any_unit_ends_a_silence() {
+    let mut site = Site::with("values.b = '*/battery'; silent = '10m'; then = [{ event = '{device} is silent' }]");
+    site.read_in(0, "door/battery", 80.0, "%");
+    site.read_in(1, "gate/battery", 3.1, "V");
+    site.read_in(8, "door/battery", 2.9, "V");
+    site.expect(12, &["11 gate is silent"]);
+}
+
+#[test]
 fn a_setpoint_is_enforced_in_the_unit_of_the_rule() {
     let mut site = Site::with(
         "values.home = 'hall/home'; when = 'home'; units.'valve/target' = '°F'
