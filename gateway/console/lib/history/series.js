@@ -69,10 +69,11 @@ function joinLimit(rows) {
 export function linePoints(steps, readings) {
   const reported = readings ?? steps.filter(({ cells }) => cells[3]);
   const limit = joinLimit(reported);
+  const lastEnd = steps.at(-1)?.end ?? 0;
   let following = 0;
   const held = steps.filter(({ start, cells }) => {
     while (reported[following]?.start <= start) following += 1;
-    const silence = (reported[following]?.start ?? steps.at(-1).end) - (reported[following - 1]?.end ?? steps[0].start);
+    const silence = (reported[following]?.start ?? lastEnd) - (reported[following - 1]?.end ?? steps[0].start);
     return !cells[3] && silence > limit;
   });
   const rows = [...reported, ...held].sort((a, b) => a.start - b.start);
