@@ -179,7 +179,9 @@ async fn every_reader_agrees_on_a_quantity_in_mixed_units() {
         let month = meter.time.strftime("%Y-%m");
         let record = cli(&gateway, &format!("history meter/p --month {month} --aggregate max"));
         let total = record.lines().find_map(|line| line.strip_prefix("Month")).unwrap();
-        assert!(record.contains("Maximum (kW)") && total.trim().parse() == Ok(last), "{state}: {record}");
+        // The record rounds to tenths.
+        let error = (total.trim().parse::<f64>().unwrap() - last).abs();
+        assert!(record.contains("Maximum (kW)") && error < 0.06, "{state}: {record}");
 
         let limit = expected[0].ceil() + 1.0;
         let deleted = cli(&gateway, &format!("device delete-readings meter p --below {limit} --yes"));

@@ -218,8 +218,12 @@ fn origin_of<'a>(settings: &'a DeviceSettings, name: &str) -> ([Option<f64>; 2],
 
 /// Whether readings, or the range that they are checked against, come to mean other quantities.
 fn changes_units(before: &ValueSettings, after: &ValueSettings) -> bool {
-    before.ignored_unit != after.ignored_unit
-        || Conversion::between(before.unit_of(""), after.unit_of("")) != Conversion::Identity
+    let [assumed_before, assumed_after] = [before, after].map(|settings| settings.unit_of(""));
+    // Otherwise a correction could be made in two steps, by removing the unit first.
+    let is_removed = !assumed_before.is_empty() && assumed_after.is_empty();
+    is_removed
+        || before.ignored_unit != after.ignored_unit
+        || Conversion::between(assumed_before, assumed_after) != Conversion::Identity
         || (after.has_range() && before.unit != after.unit)
 }
 
