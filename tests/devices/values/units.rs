@@ -37,14 +37,17 @@ impl Meter {
 
     async fn send(&mut self, gateway: &Gateway, number: f64, unit: &str) {
         self.time = Timestamp::now().max(self.time + SignedDuration::from_millis(1));
-        // As a device writes it, without the fraction `.0`.
-        let number: Value = number.to_string().parse().unwrap();
-        let series = if unit.is_empty() { json!({"value": number}) } else { json!({"value": number, "unit": unit}) };
-        let time = format!("{:.3}", self.time);
-        let body = json!({"source": {"id": self.id}, "type": "t", "time": time, "p": {"p": series}});
-        let created = gateway.post(MEASUREMENTS, &body).await.expect(201).json();
-        assert_eq!(created["p"], body["p"], "a stored reading stays as it was sent");
+        post(gateway, &self.id, self.time, number, unit).await;
     }
+}
+
+async fn post(gateway: &Gateway, device: &str, time: Timestamp, number: f64, unit: &str) {
+    // As a device writes it, without the fraction `.0`.
+    let number: Value = number.to_string().parse().unwrap();
+    let series = if unit.is_empty() { json!({"value": number}) } else { json!({"value": number, "unit": unit}) };
+    let body = json!({"source": {"id": device}, "type": "t", "time": format!("{time:.3}"), "p": {"p": series}});
+    let created = gateway.post(MEASUREMENTS, &body).await.expect(201).json();
+    assert_eq!(created["p"], body["p"], "a stored reading stays as it was sent");
 }
 
 fn influx_output(endpoint: &MockEndpoint) -> Value {
@@ -68,8 +71,8 @@ async fn history(gateway: &Gateway, device: &str) -> (String, Vec<f64>) {
 }
 
 /// The first column of an InfluxQL query of the gateway's own values.
-async fn select(gateway: &Gateway, column: &str) -> Vec<f64> {
-    let path = format!("/influx/query?db=tidegate&q=SELECT+{column}+FROM+p+WHERE+device%3D'meter'");
+async fn select(gateway: &Gateway, device: &str, column: &str) -> Vec<f64> {
+    let path = format!("/influx/query?db=tidegate&q=SELECT+{column}+FROM+p+WHERE+device%3D'{device}'");
     let result = gateway.get(&path).await.expect(200).json();
     let rows = result["results"][0]["series"][0]["values"].as_array().unwrap_or_else(|| panic!("{result}"));
     rows.iter().map(|row| row[1].as_f64().unwrap()).collect()
@@ -131,12 +134,15 @@ async fn every_reader_agrees_on_a_quantity_in_mixed_units() {
 
     // Eighths are exact in binary. The readings rise, so each is the maximum so far, and a bound separates them.
     let mut expected = Vec::new();
+    let mut sent = Vec::new();
     let first_unit = rng.below(UNITS.len() as u64) as usize;
     for index in 0..READINGS {
         let kilowatts = (index * 8 + rng.below(7) + 1) as f64 / 8.0;
         let (unit, watts) =
             if index < 4 { UNITS[(first_unit + index as usize) % UNITS.len()] } else { *rng.choose(&UNITS) };
-        meter.send(&gateway, kilowatts * 1e3 / watts, unit).await;
+        let number = kilowatts * 1e3 / watts;
+        meter.send(&gateway, number, unit).await;
+        sent.push((number, unit));
         assert_eq!(shown(&gateway).await, format!("{kilowatts} kW"), "sent in {unit:?}");
         expected.push(kilowatts);
     }
@@ -172,24 +178,31 @@ async fn every_reader_agrees_on_a_quantity_in_mixed_units() {
     wait_for_json(&centre, &format!("/tidegate/v1/history?value={remote}/p"), "/rows/11", &json!({})).await;
     assert_eq!(history(&centre, remote).await, ("kW".to_owned(), expected.clone()));
 
-    for state in ["unsealed", "sealed"] {
-        assert_eq!(history(&gateway, "meter").await, ("kW".to_owned(), expected.clone()), "{state}");
-        assert_eq!(select(&gateway, "p").await, expected, "{state}");
-        assert_eq!(select(&gateway, "sum(p)").await, [expected.iter().sum::<f64>()], "{state}");
-        let month = meter.time.strftime("%Y-%m");
-        let record = cli(&gateway, &format!("history meter/p --month {month} --aggregate max"));
+    // The same readings on another device, old enough to be sealed.
+    let archive = create_device(&gateway, "Archive", SERIAL, "archive").await;
+    gateway.put("/tidegate/v1/device-settings/archive", &site["devices"]["meter"]).await.expect(200);
+    let past: Timestamp =
+        (meter.time - SignedDuration::from_hours(72)).strftime("%FT12:00:00Z").to_string().parse().unwrap();
+    for (minutes, (number, unit)) in (0..).zip(sent) {
+        post(&gateway, &archive, past + SignedDuration::from_mins(minutes), number, unit).await;
+    }
+    compact(&gateway).await;
+    assert_eq!(select_number(&gateway, "SELECT count(*) FROM measurement_chunk").await, 1);
+
+    for (device, time) in [("meter", meter.time), ("archive", past)] {
+        assert_eq!(history(&gateway, device).await, ("kW".to_owned(), expected.clone()), "{device}");
+        assert_eq!(select(&gateway, device, "p").await, expected, "{device}");
+        assert_eq!(select(&gateway, device, "sum(p)").await, [expected.iter().sum::<f64>()], "{device}");
+        let month = time.strftime("%Y-%m");
+        let record = cli(&gateway, &format!("history {device}/p --month {month} --aggregate max"));
         let total = record.lines().find_map(|line| line.strip_prefix("Month")).unwrap();
         // The record rounds to tenths.
         let error = (total.trim().parse::<f64>().unwrap() - last).abs();
-        assert!(record.contains("Maximum (kW)") && error < 0.06, "{state}: {record}");
+        assert!(record.contains("Maximum (kW)") && error < 0.06, "{record}");
 
-        let limit = expected[0].ceil() + 1.0;
-        let deleted = cli(&gateway, &format!("device delete-readings meter p --below {limit} --yes"));
-        assert!(deleted.contains("deleted 2 readings"), "{state}: {deleted}");
-        expected.drain(..2);
-        compact(&gateway).await;
+        cli(&gateway, &format!("device delete-readings {device} p --below 4 --yes"));
+        assert_eq!(history(&gateway, device).await.1, expected[4..], "{device}");
     }
-    assert!(select_number(&gateway, "SELECT count(*) FROM measurement_chunk").await > 0);
     let path = format!("{DEVICES}/meter/values/p/readings?above=11000&unit=W&dryRun=true");
     let preview = gateway.call("DELETE", &path).await.expect(200).text();
     let preview: Value = serde_json::from_str(preview.lines().last().unwrap()).unwrap();
@@ -206,7 +219,7 @@ async fn another_unit_converts_and_a_correction_relabels() {
     let expect = async |number: f64, unit: &str| {
         assert_eq!(shown(&gateway).await, format!("{number} {unit}"));
         assert_eq!(history(&gateway, "meter").await, (unit.to_owned(), vec![number]));
-        assert_eq!(select(&gateway, "p").await, [number]);
+        assert_eq!(select(&gateway, "meter", "p").await, [number]);
     };
     cli(&gateway, "device update meter p --unit °C --max 100");
     expect(22.0, "°C").await;
