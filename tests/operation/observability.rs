@@ -414,7 +414,7 @@ async fn log_has_no_secrets_and_no_line_per_message() {
 async fn status_reports_problems_and_sets_the_exit_code() {
     let gateway = Gateway::with_config("[push]\nallowed_networks = '127.0.0.1'\n").await;
     let (is_healthy, stdout, error) = gateway.run(&["status"], "");
-    assert!(is_healthy && stdout.contains("accepting requests") && stdout.lines().count() == 7, "{stdout}{error}");
+    assert!(is_healthy && stdout.contains("accepting requests") && stdout.lines().count() == 8, "{stdout}{error}");
     let device = gateway.device("pump").await;
     gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     let closed_port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
