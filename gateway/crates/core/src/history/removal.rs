@@ -25,7 +25,7 @@ pub enum RemovalScope {
     /// The measurements that a function selects.
     Rows(RowSelector),
     /// Readings of one series. A measurement that has other values stays.
-    Readings(ReadingFilter),
+    Readings(Box<ReadingFilter>),
 }
 
 /// A removal that has not been committed yet.
@@ -99,7 +99,7 @@ impl StoredChunk {
             }
             RemovalScope::Rows(select) => select,
             RemovalScope::Readings(filter) => {
-                only_readings = Some(filter.clone());
+                only_readings = Some(ReadingFilter::clone(&filter));
                 Box::new(move |chunk| filter.rows_of(chunk, &mut |_, _, _| {}))
             }
         };

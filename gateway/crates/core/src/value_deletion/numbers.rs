@@ -66,7 +66,7 @@ impl NumberDeletion {
     async fn commit(&self, app: &App, lock: &HistoryLock, step: &mut NumberStep) -> Result<(), ApiError> {
         let mut statements = std::mem::take(&mut step.statements);
         for &(key, readings) in &step.chunks {
-            let removal = lock.remove_from_chunk(key, RemovalScope::Readings(step.filter.clone())).await?;
+            let removal = lock.remove_from_chunk(key, RemovalScope::Readings(Box::new(step.filter.clone()))).await?;
             // The damage can be in another value's column.
             if removal.statements.is_empty() {
                 step.tally.readings -= readings;
