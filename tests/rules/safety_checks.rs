@@ -69,7 +69,8 @@ async fn what_cannot_be_repeated_or_would_fight_is_refused_and_doubtful_rules_ge
     // The input's new settings count, and a rule that was accepted once is only warned about.
     let timer = r#""OFF", timer.start.payload = "{value} {seconds}" }"#;
     let with_timer = PLUGS.replace(r#""OFF" }"#, timer);
-    assert!(!apply(&gateway, &format!("{with_timer}{LEASED}"), &[]).unwrap().contains("warning"));
+    let printed = apply(&gateway, &format!("{with_timer}{LEASED}"), &[]).unwrap();
+    assert!(!printed.contains("warning"), "{printed}");
     let changed = LEASED.replace("10m", "5m");
     assert_contains(&apply(&gateway, &format!("{PLUGS}{changed}"), &[]).unwrap_err(), &["has no timer"]);
     assert_contains(&apply(&gateway, &format!("{PLUGS}{LEASED}"), &[]).unwrap(), &["warning: ", "has no timer"]);

@@ -59,7 +59,7 @@ async fn stored_values(gateway: &Gateway) -> Vec<u64> {
 // unsubscribing still work, and free space without a restart.
 #[tokio::test]
 async fn full_store_rejects_producers_but_allows_freeing_space() {
-    let mut gateway = Gateway::with_config("[store]\nmax_bytes = 1228800").await;
+    let mut gateway = Gateway::with_config("[store]\nmax_bytes = 1310720").await;
     let device = gateway.device("pump").await;
     gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     let mut reader = gateway.consumer("Sub1", "reader").await;
