@@ -94,6 +94,12 @@ async fn deleted_device_is_switched_off_first() {
 }
 
 #[tokio::test]
+async fn device_is_switched_off_before_it_loses_its_external_id() {
+    let (gateway, mut client) = start_heating().await;
+    expect_off_during(&mut client, gateway.delete("/identity/externalIds/c8y_Serial/heater"), 204).await;
+}
+
+#[tokio::test]
 async fn target_of_a_deleted_input_is_switched_off_first() {
     let (gateway, mut client) = start_heating().await;
     expect_off_during(&mut client, gateway.delete(PLUGS), 204).await;

@@ -9,11 +9,13 @@ use tidegate_server::http::caller::Caller;
 use tidegate_store::Statement;
 
 use super::external_id::ExternalId;
+use super::external_id_index::SERIAL_TYPE;
 use super::kept_addresses::ContestedAddresses;
 use super::update::apply_name_setting;
 use super::{external_id, rule_use};
 use crate::App;
 use crate::error::ApiError;
+use crate::reported::{TargetLossPolicy, ValueObserver};
 
 /// Binds an external id to an object, which then has the settings under that id. Idempotent.
 pub fn bind<'a>(
@@ -72,13 +74,20 @@ pub fn not_found() -> ApiError {
     ApiError::not_found("identity", "External ID not found")
 }
 
-/// Unbinds an external id but keeps the object.
+/// Unbinds an external id but keeps the object. If commands may depend on the id, rules first switch the device off.
 pub async fn unbind(app: &App, user: &Principal, id: &ExternalId) -> Result<(), ApiError> {
     let tenant = &user.tenant;
+    let is_used = |rules: &dyn ValueObserver| *id.kind == *SERIAL_TYPE || rules.uses_address(tenant, &id.value);
+    // Dropping this lets the rules set again what they still reach.
+    let _secured = match app.observer().filter(|rules| rules.has_rules(tenant) && is_used(&**rules)) {
+        Some(rules) => {
+            let device = check_unbinding(app, user, id).await?;
+            Some(rules.secure_devices(tenant, [device].into(), TargetLossPolicy::default()).await?)
+        }
+        None => None,
+    };
     let _external_id_lock = app.external_id_locks.lock((tenant.clone(), id.clone())).await;
-    let device = external_id::find(&app.store, tenant.as_str(), id).await?.ok_or_else(not_found)?;
-    rule_use::check_address_settings(app, user, device, &id.value).await?;
-    rule_use::check_unbinding(app, user, &id.value)?;
+    check_unbinding(app, user, id).await?;
     let statement = Statement {
         sql: "DELETE FROM external_id WHERE tenant = ? AND type = ? AND value = ?",
         values: id.key_values(tenant),
@@ -86,4 +95,12 @@ pub async fn unbind(app: &App, user: &Principal, id: &ExternalId) -> Result<(), 
     app.writer.delete_rows(vec![statement]).await?;
     app.inventory.unbind_external_id(tenant, &id.kind, &id.value);
     Ok(())
+}
+
+/// Returns the object that has the id, if the user may unbind it.
+async fn check_unbinding(app: &App, user: &Principal, id: &ExternalId) -> Result<u64, ApiError> {
+    let device = external_id::find(&app.store, user.tenant.as_str(), id).await?.ok_or_else(not_found)?;
+    rule_use::check_address_settings(app, user, device, &id.value).await?;
+    rule_use::check_unbinding(app, user, &id.value)?;
+    Ok(device)
 }
