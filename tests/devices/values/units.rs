@@ -104,7 +104,6 @@ async fn link_to_centre(gateway: &Gateway, centre: &Gateway) {
 #[tokio::test]
 async fn every_reader_agrees_on_a_quantity_in_mixed_units() {
     let mut rng = SeededRng::with_default("UNITS_SEED", 1);
-    println!("UNITS_SEED={}", rng.seed());
     let (gateway, centre) = tokio::join!(Gateway::with_config(CONFIG), Gateway::start());
     let (mut influx, mut plain) = tokio::join!(MockEndpoint::start(), MockEndpoint::start());
     let mut windows = MockEndpoint::start().await;

@@ -253,9 +253,12 @@ fn series_fields(fragment: MeasurementFragment<'_>, series: Option<&DeviceSeries
 }
 
 fn convert(number: &str, conversion: Conversion) -> String {
-    let is_converted = matches!(conversion, Conversion::Linear { .. });
-    let parsed = Some(number).filter(|_| is_converted).and_then(|number| number.parse().ok());
-    parsed.map_or_else(|| number.to_owned(), |parsed| conversion.apply(parsed).to_string())
+    if matches!(conversion, Conversion::Linear { .. })
+        && let Ok(parsed) = number.parse()
+    {
+        return conversion.apply(parsed).to_string();
+    }
+    number.to_owned()
 }
 
 fn string_fields(body: &JsonFields<'_>, names: &[&str]) -> FieldSet {
