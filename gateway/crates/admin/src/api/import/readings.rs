@@ -15,7 +15,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Number, Value, json};
 use tidegate_base::json::{InvalidInput, JsonFields};
+use tidegate_base::message::Tenant;
 use tidegate_base::time::timestamps::{END_MS, format_ms};
+use tidegate_base::units::Conversion;
 use tidegate_core::App;
 use tidegate_core::device_data::ingest;
 use tidegate_core::device_data::object::{NewObject, SERVER_FIELDS};
@@ -24,6 +26,7 @@ use tidegate_core::devices::creation::create_object;
 use tidegate_core::devices::external_id::ExternalId;
 use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_core::devices::listing;
+use tidegate_core::devices::settings::ValueSettings;
 use tidegate_core::error::ApiError;
 use tidegate_core::history_query::page::EntryData;
 use tidegate_core::history_query::reader::{HistoryReader, NumberNeeds, SNAPSHOT_TIME, StoredValue};
@@ -94,6 +97,23 @@ struct PendingValue {
     readings: BTreeMap<i64, Number>,
 }
 
+impl PendingValue {
+    /// Readers would take the numbers for others if they were stored with the unit that the device sends by mistake.
+    fn avoid_ignored_unit(&mut self, settings: &ValueSettings) {
+        let assumed = settings.unit_of(&self.unit);
+        let conversion = Conversion::between(&self.unit, assumed);
+        if !matches!(conversion, Conversion::Linear { .. }) {
+            return;
+        }
+        for number in self.readings.values_mut() {
+            if let Some(converted) = number.as_f64().and_then(|number| Number::from_f64(conversion.apply(number))) {
+                *number = converted;
+            }
+        }
+        self.unit = assumed.to_owned();
+    }
+}
+
 pub(super) fn route() -> AdminRoute {
     HttpRoute::new(READINGS_PATH).post(Access::Role(Role::MeasurementAdmin), create, describe_create)
 }
@@ -147,7 +167,7 @@ async fn create(State(app): AdminStateExtractor, caller: Caller, request: Reques
         listing::resolve(&app, &caller, Role::MeasurementRead, &import.device).await?
     };
 
-    let mut values = find_values(&app, device, import.values).await?;
+    let mut values = find_values(&app, tenant, device, import.values).await?;
     remove_stored(&app, device, &mut values).await?;
     let added = values.iter().map(|value| value.readings.len()).sum();
     if added > 0 && !is_dry_run {
@@ -204,7 +224,12 @@ fn new_series_name(name: &str) -> SeriesName {
     SeriesName { fragment: fragment.to_owned(), series: series.to_owned() }
 }
 
-async fn find_values(app: &App, device: u64, values: Vec<ImportedValue>) -> Result<Vec<PendingValue>, ApiError> {
+async fn find_values(
+    app: &App,
+    tenant: &Tenant,
+    device: u64,
+    values: Vec<ImportedValue>,
+) -> Result<Vec<PendingValue>, ApiError> {
     let names = Vec::from_iter(values.iter().map(|value| value.name.clone()));
     let find_all =
         move |snapshot: &Snapshot| names.iter().map(|name| SeriesName::find(snapshot, device, name)).collect();
@@ -215,8 +240,11 @@ async fn find_values(app: &App, device: u64, values: Vec<ImportedValue>) -> Resu
             let message = format!("{name} is the name of several values of the device, so it cannot be imported.");
             return Err(ApiError::new(StatusCode::CONFLICT, "value/Ambiguous", message));
         }
+        let settings = app.device_settings.of_value(tenant, device, &name);
         let name = stored.pop().unwrap_or_else(|| new_series_name(&name));
-        pending.push(PendingValue { name, unit, readings: readings.into_iter().collect() });
+        let mut value = PendingValue { name, unit, readings: readings.into_iter().collect() };
+        value.avoid_ignored_unit(&settings);
+        pending.push(value);
     }
     Ok(pending)
 }
