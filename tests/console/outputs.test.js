@@ -177,7 +177,7 @@ test("an output to Home Assistant", async (t) => {
 
   await label("Name").fill("ha");
   await label("Devices that it may set").fill("meter, heater");
-  await see("Whoever may publish to the command topics");
+  await see("needs a permission that names the command topics");
   await checkPage(page, "home-assistant-form");
   await click("Create output");
   await seePage("ha");
