@@ -250,10 +250,16 @@ fn lost_value_problem(rule: &Rule, instance: &Instance) -> Option<String> {
         return None;
     }
     let has_left_safe_state = !instance.is_unfired(rule) && instance.branch() != rule.preferred_branch();
-    if !instance.state.is_active && !has_left_safe_state {
+    let address = &instance.values.first_without_reading(rule)?.address;
+    // A backup from before the first reading also lacks what the rule has switched on since.
+    let may_have_left_safe_state = instance.restored_ms.is_some()
+        && instance.state.must_secure
+        && !address.is_wildcard()
+        && rule.actions.iter().any(|action| action.is_command() && action.is_safe());
+    if !instance.state.is_active && !has_left_safe_state && !may_have_left_safe_state {
         return None;
     }
-    let value = instance.values.first_without_reading(rule)?.address.for_instance(&instance.name);
+    let value = address.for_instance(&instance.name);
     Some(format!("{value} has no reading, so the rule cannot change its state; have the device report it"))
 }
 

@@ -92,6 +92,23 @@ fn a_second_restart_keeps_the_doubt_of_the_first() {
 }
 
 #[test]
+fn a_rule_that_is_restored_without_a_reading_has_a_problem() {
+    let problem = "room/t has no reading, so the rule cannot change its state; have the device report it";
+    let alarm = "values.t = 'room/t'; when = 't < 19'; then = [{ alarm = 'cold' }]";
+    for (rule, doubt, expected) in
+        [(HEAT, Doubt::AnyValue, Some(problem)), (HEAT, Doubt::UnrecordedRun, None), (alarm, Doubt::AnyValue, None)]
+    {
+        let mut site = Site::with(rule);
+        site.start(2, doubt);
+        site.expect(3, &[]);
+        assert_eq!(site.status(3, "rule")["problem"].as_str(), expected, "{rule} after {doubt:?}");
+        site.read("room/t", &[(4, 22)]);
+        site.expect(4, if rule == HEAT { &["4 plug off"] } else { &[] });
+        assert!(site.status(4, "rule")["problem"].is_null());
+    }
+}
+
+#[test]
 fn a_persons_change_in_a_backup_does_not_keep_the_safe_state_away() {
     let mut site = switched_off();
     site.send(2, Event::ManualSet(report(2, "plug/POWER", true, Freshness::Live)));
