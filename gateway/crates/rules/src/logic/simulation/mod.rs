@@ -46,6 +46,9 @@ const HARD_NIGHTS_WITH_EDITS_FAULTS: usize = 23;
 const HARD_NIGHTS_WITH_EDITS: [u64; 14] = [
     92, 1_918, 3_508, 14_836, 19_484, 24_216, 29_371, 110_083, 125_799, 135_140, 166_409, 181_934, 1_004_013, 1_016_133,
 ];
+/// Likewise, with sensors that go offline, die or change their unit.
+const HARD_NIGHTS_WITH_SENSORS_FAULTS: usize = 26;
+const HARD_NIGHTS_WITH_SENSORS: [u64; 1] = [7_000_250];
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
 /// What a run must have exercised, besides each fault.
 const REQUIRED: [&str; 20] = [
@@ -107,6 +110,7 @@ fn equipment_ends_in_a_safe_state() {
 fn hard_nights_keep_the_invariants() {
     let nights = HARD_NIGHTS.map(|seed| (seed, HARD_NIGHTS_FAULTS)).into_iter();
     let nights = nights.chain(HARD_NIGHTS_WITH_EDITS.map(|seed| (seed, HARD_NIGHTS_WITH_EDITS_FAULTS)));
+    let nights = nights.chain(HARD_NIGHTS_WITH_SENSORS.map(|seed| (seed, HARD_NIGHTS_WITH_SENSORS_FAULTS)));
     let failures: Vec<_> =
         nights.filter_map(|(seed, faults)| scenario::run(seed, faults, &mut Coverage::default()).err()).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));

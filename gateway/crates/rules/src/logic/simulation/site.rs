@@ -194,9 +194,10 @@ impl Site {
             self.storing_since_ms = now_ms;
         }
         note_health(world, circuit, is_storing);
+        let has_reading = world.has_stored_reading(circuit);
         let quality = &mut world.sensors[circuit].quality;
         quality.search(now_ms - self.storing_since_ms, now_ms);
-        let is_stale = quality.is_stale(now_ms);
+        let is_stale = has_reading && quality.is_stale(now_ms);
         if !is_storing || !(is_stale || quality.is_reported) {
             return;
         }
@@ -242,6 +243,7 @@ impl Site {
         for (index, oracle) in self.oracles.iter_mut().enumerate() {
             let (circuit, tables) = (&world.circuits[index], &world.store.tables);
             let wall_ms = world.clock.wall_ms();
+            let has_reading = world.has_stored_reading(index);
             let is_announced = || {
                 let has_alarm = |name| tables.open_alarms.contains(&format!("rule-command:{name}"));
                 let names = || circuit.rule_names().chain(&circuit.former_rules);
@@ -255,7 +257,7 @@ impl Site {
                 wall_ms,
                 coverage: &mut world.coverage,
             };
-            if let Err(violation) = oracle.check_second(&mut situation, is_announced) {
+            if let Err(violation) = oracle.check_second(&mut situation, has_reading, is_announced) {
                 self.violation.get_or_insert((index, violation));
             }
         }

@@ -65,6 +65,11 @@ impl World {
         result
     }
 
+    /// A restore can take a sensor's last stored reading away.
+    pub(super) fn has_stored_reading(&self, circuit: usize) -> bool {
+        self.store.tables.readings.keys().any(|(device, _)| *device == self.circuits[circuit].sensor)
+    }
+
     pub(super) fn circuit_of_device(&self, address: &str) -> Option<usize> {
         self.circuits.iter().position(|circuit| &*circuit.device == address)
     }

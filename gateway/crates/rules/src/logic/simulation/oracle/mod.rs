@@ -86,12 +86,14 @@ impl Oracle {
         due
     }
 
-    /// Call this after each second in which the gateway has run. `is_announced` says whether users see a problem.
+    /// Call this after each second in which the gateway has run. `has_reading` says whether the store has a reading of
+    /// the sensor, and `is_announced` whether users see a problem.
     pub(super) fn check_second(
         &mut self,
         situation: &mut Situation<'_>,
+        has_reading: bool,
         is_announced: impl Fn() -> bool,
     ) -> Result<(), Violation> {
-        self.current.safe_state.check_second(situation, self.false_alarms.health(), is_announced)
+        self.current.safe_state.check_second(situation, self.false_alarms.health(), has_reading, is_announced)
     }
 }

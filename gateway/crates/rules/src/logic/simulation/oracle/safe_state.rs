@@ -56,8 +56,6 @@ enum Excuse {
 #[derive(Clone, Copy, Default)]
 struct RuleMemory {
     exists: bool,
-    /// Whether the store has a reading of the sensor.
-    has_reading: bool,
     call: Option<Call>,
     /// A rule starts cleared without running `else`, so a thermostat calls for nothing before it has switched on.
     has_requested: bool,
@@ -166,7 +164,6 @@ impl SafeStateCheck {
             }
             // Exception: if no reading is stored, a rule that is loaded again waits one more `maxAge` for its first.
             Observation::RulesEdited | Observation::Reloaded => self.silence_ms = 0,
-            Observation::ShownAsStale => self.rule.has_reading = true,
             Observation::RulesRemoved => self.end_rule(situation),
             Observation::Reading { value, is_backlog } if self.rule.exists => self.read(value, is_backlog, situation),
             Observation::LateReading { value } if self.rule.exists => self.read_late(value, situation),
@@ -399,10 +396,11 @@ impl SafeStateCheck {
         &mut self,
         situation: &mut Situation<'_>,
         sensor: SensorHealth,
+        has_reading: bool,
         is_announced: impl Fn() -> bool,
     ) -> Result<(), Violation> {
         self.check_lease(situation)?;
-        if sensor == SensorHealth::Lost && self.rule.exists && self.rule.has_reading && !situation.circuit.has_max_age {
+        if sensor == SensorHealth::Lost && self.rule.exists && has_reading && !situation.circuit.has_max_age {
             if situation.circuit.declares_safety {
                 self.rule.call = Some(Call { wait_ms: 0, is_held: true });
             }
