@@ -156,6 +156,10 @@ mod tests {
                 .await
                 .unwrap();
         }
+        // Scattered rows may have freed no whole page, unlike the oldest ones together.
+        let values = vec![Value::Int(next.cast_signed() * 500 / 4)];
+        let statements = vec![Statement { sql: "DELETE FROM measurement WHERE id < ?", values }];
+        writer.commit(&Transaction { effect: WriteEffect::Frees, statements, ..Transaction::default() }).await.unwrap();
         writer.index_measurements().await.unwrap();
         assert!(query_count(writer, RECENT).await <= MAX_RECENT.cast_signed());
         store.close().await.unwrap();
