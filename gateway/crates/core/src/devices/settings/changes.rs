@@ -219,9 +219,8 @@ fn origin_of<'a>(settings: &'a DeviceSettings, name: &str) -> ([Option<f64>; 2],
 /// Whether readings, or the range that they are checked against, come to mean other quantities.
 fn changes_units(before: &ValueSettings, after: &ValueSettings) -> bool {
     let [assumed_before, assumed_after] = [before, after].map(|settings| settings.unit_of(""));
-    // Otherwise a correction could be made in two steps, by removing the unit first.
-    let is_removed = !assumed_before.is_empty() && assumed_after.is_empty();
-    is_removed
+    // A rule compares a number without a unit as it is, and converts it once it has one.
+    assumed_before.is_empty() != assumed_after.is_empty()
         || before.ignored_unit != after.ignored_unit
         || Conversion::between(assumed_before, assumed_after) != Conversion::Identity
         || (after.has_range() && before.unit != after.unit)
