@@ -43,7 +43,7 @@ async fn a_total_is_counted_again_in_another_unit() {
     let gateway = clock.gateway().start().await;
     let meter = gateway.device("meter").await;
     let settings = json!({"values": {"energy": {"unit": "Wh"}}});
-    gateway.put(&format!("/tidegate/v1/devices/id:{meter}/settings"), &settings).await.expect(200);
+    gateway.put(&format!("/tidegate/v1/device-settings/id:{meter}"), &settings).await.expect(200);
     post(&gateway, &meter, "energy", &[("02T01:00", 90_000), ("02T06:00", 91_000), ("02T11:00", 92_500)]).await;
     let value = format!("id:{meter}/energy");
     for (unit, used) in [("Wh", json!(2500)), ("kWh", json!(2.5))] {

@@ -184,7 +184,7 @@ async fn a_faulty_file_stores_nothing() {
 async fn an_import_in_the_unit_that_the_device_sends_by_mistake_keeps_its_meaning() {
     let gateway = start().await;
     let settings = json!({"values": {"t": {"unit": "°C", "ignoredUnit": "°C", "assumedUnit": "°F"}}});
-    gateway.put("/tidegate/v1/devices/hall%2Fplug/settings", &settings).await.expect(200);
+    gateway.put("/tidegate/v1/device-settings/hall%2Fplug", &settings).await.expect(200);
     import(&gateway, format!("time,hall/plug/t (°C)\n{},25", time_text(days_ago(2))), &[]).unwrap();
     let table = gateway.get("/tidegate/v1/history?value=hall/plug/t&from=7d").await.expect(200).json();
     assert_eq!(table["rows"][0]["hall/plug/t"].as_f64(), Some(25.0), "{table}");
