@@ -1,5 +1,7 @@
 //! Reads the measurements that are not sealed, through the indexes of `tidegate_store::measurements::index`.
 
+use std::time::Instant;
+
 use rusqlite::{Row, params};
 use tidegate_store::chunk::{ChunkRow, Position};
 use tidegate_store::{Snapshot, StoreError};
@@ -66,6 +68,30 @@ pub(super) enum Columns {
 /// Reads a time and an id from two adjacent columns.
 pub(crate) fn position_at(row: &Row<'_>, column: usize) -> rusqlite::Result<Position> {
     Ok(Position { time_ms: row.get(column)?, id: row.get::<_, i64>(column + 1)?.cast_unsigned() })
+}
+
+/// Visits the `remaining` rows until `visit` returns false or the deadline passes, and returns whether the search has
+/// finished. `remaining` then is `None`. Otherwise it holds the rows with which another snapshot continues.
+pub(crate) fn search_rows_until(
+    snapshot: &Snapshot,
+    remaining: &mut Option<Selection>,
+    deadline: Instant,
+    mut visit: impl FnMut(&MeasurementRef<'_>) -> bool,
+) -> Result<bool, StoreError> {
+    let Some(selection) = remaining.as_mut() else { return Ok(true) };
+    let mut is_paused = false;
+    for_each_row(snapshot, &selection.clone(), &mut |row| {
+        if !visit(&row) {
+            return Ok(false);
+        }
+        selection.resume_after(row.position);
+        is_paused = Instant::now() >= deadline;
+        Ok(!is_paused)
+    })?;
+    if !is_paused {
+        *remaining = None;
+    }
+    Ok(!is_paused)
 }
 
 /// The source and position of the rows from an id on that are not yet indexed by source.

@@ -8,7 +8,7 @@ use tidegate_store::{Snapshot, StoreError};
 
 use super::series_set::SeriesSet;
 use crate::history::chunk_cursor::{ChunkCursor, ChunkEntry};
-use crate::history::rows::for_each_row;
+use crate::history::rows::search_rows_until;
 use crate::history::selection::Selection;
 
 /// The newest number that a search has found for one series.
@@ -83,23 +83,12 @@ impl LatestSearch {
     }
 
     fn search_rows(&mut self, snapshot: &Snapshot, deadline: Instant) -> Result<bool, StoreError> {
-        let Some(selection) = &mut self.rows else { return Ok(true) };
-        let mut is_paused = false;
-        for_each_row(snapshot, &selection.clone(), &mut |row| {
-            self.series.for_each_reading(&row, &mut |value, reading| {
+        search_rows_until(snapshot, &mut self.rows, deadline, |row| {
+            self.series.for_each_reading(row, &mut |value, reading| {
                 self.found.offer(value, row.position, reading.number, &reading.unit);
             });
-            selection.resume_after(row.position);
-            if self.found.are_settled(&self.series, row.position) {
-                return Ok(false);
-            }
-            is_paused = Instant::now() >= deadline;
-            Ok(!is_paused)
-        })?;
-        if !is_paused {
-            self.rows = None;
-        }
-        Ok(!is_paused)
+            !self.found.are_settled(&self.series, row.position)
+        })
     }
 
     fn search_chunks(&mut self, snapshot: &Snapshot, deadline: Instant) -> Result<bool, StoreError> {

@@ -13,7 +13,7 @@ use crate::current_values::cadence::{
     MAX_READINGS, MAX_SPAN_MS, MIN_SILENCE_MS, PAUSE_FACTOR, SilenceBound, max_silence_ms,
 };
 use crate::history::chunk_cursor::ChunkCursor;
-use crate::history::rows::for_each_row;
+use crate::history::rows::search_rows_until;
 use crate::history::selection::Selection;
 
 /// The newest readings of one series that a search has seen.
@@ -69,23 +69,15 @@ impl CadenceSearch {
     }
 
     fn search_rows(&mut self, snapshot: &Snapshot, deadline: Instant) -> Result<bool, StoreError> {
-        let Some(selection) = &mut self.rows else { return Ok(true) };
-        let mut is_paused = false;
-        for_each_row(snapshot, &selection.clone(), &mut |row| {
-            if !self.found.iter().any(|readings| readings.needs(row.position)) {
-                return Ok(false);
+        search_rows_until(snapshot, &mut self.rows, deadline, |row| {
+            let is_needed = self.found.iter().any(|readings| readings.needs(row.position));
+            if is_needed {
+                self.series.for_each_reading(row, &mut |index, reading| {
+                    self.found[index].offer(row.position, reading.number);
+                });
             }
-            self.series.for_each_reading(&row, &mut |index, reading| {
-                self.found[index].offer(row.position, reading.number);
-            });
-            selection.resume_after(row.position);
-            is_paused = Instant::now() >= deadline;
-            Ok(!is_paused)
-        })?;
-        if !is_paused {
-            self.rows = None;
-        }
-        Ok(!is_paused)
+            is_needed
+        })
     }
 
     /// A damaged chunk looks like an outage of the sensor.
