@@ -4,6 +4,7 @@
 
 use tidegate_core::error::ApiError;
 
+use super::devices::all_addresses;
 use super::rule_set::{Definition, RuleSet};
 use super::tenant::TenantRules;
 use crate::logic::{CountedTotals, HardwareChange};
@@ -44,8 +45,7 @@ impl TenantRules {
     pub(super) async fn follow_hardware_change(&self, device: u64, time_ms: i64) -> Result<(), ApiError> {
         let _edit_guard = self.edit_lock.lock().await;
         let app = &self.context.app;
-        let mut addresses: Vec<Name> = vec![format!("id:{device}").into()];
-        app.inventory.for_each_external_id(device, |address| addresses.push(address.into()));
+        let addresses = all_addresses(app, device);
         app.deferred_data.commit(self.tenant()).await;
 
         let set = self.committed();

@@ -15,11 +15,11 @@ use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_input::command::RouteLoss;
 use tidegate_plugin::DeviceValue;
 
+use super::devices::all_addresses;
 use super::registry::Rules;
 use super::tenant::Notification;
 use super::watched::{DeviceWatch, WatchedValues};
 use crate::logic::{ClearedAlarm, Event, MAX_CURRENT_DELAY_MS, alarm_owner};
-use crate::spec::Name;
 
 impl Rules {
     pub(super) fn watched(&self, tenant: &Tenant) -> Option<Arc<WatchedValues>> {
@@ -193,8 +193,7 @@ impl ValueObserver for Rules {
 
     fn on_alarm_cleared(&self, tenant: &Tenant, device: u64, kind: &str) {
         if let Some(rules) = self.of_tenant(tenant).filter(|_| ClearedAlarm::is_of_rule(kind)) {
-            let mut addresses: Vec<Name> = vec![format!("id:{device}").into()];
-            self.context.app.inventory.for_each_external_id(device, |address| addresses.push(address.into()));
+            let addresses = all_addresses(&self.context.app, device);
             let event = Event::AlarmCleared(ClearedAlarm { kind: kind.to_owned(), addresses });
             rules.notify(Notification::Event(event));
         }
