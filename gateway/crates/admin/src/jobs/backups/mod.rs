@@ -51,7 +51,7 @@ pub struct Backups {
     unsaved: UnsavedMeasurements,
     /// Where the daily ones go.
     directory: PathBuf,
-    /// Whether that is within the data directory, which gets only the setup.
+    /// Whether `directory` is within the data directory. A backup that is stored there holds only the setup.
     is_local: bool,
     /// `None` if they are turned off.
     state: Option<Mutex<BackupState>>,

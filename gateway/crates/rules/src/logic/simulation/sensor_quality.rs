@@ -7,7 +7,7 @@ use tidegate_core::current_values::presence::Presence;
 
 use super::clock::{MINUTE_MS, SECOND_MS};
 
-/// What the documentation promises.
+/// How long the values of an offline device stay good, as the manual promises.
 const GRACE_MS: i64 = 2 * MINUTE_MS;
 const MARGIN_MS: i64 = 5 * SECOND_MS;
 /// Before a sensor dies, it reports at this interval until its earlier pauses no longer count.
