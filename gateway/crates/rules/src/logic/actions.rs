@@ -285,7 +285,7 @@ impl InstanceStep<'_> {
     /// Drops what refers to a deleted device.
     pub(super) fn forget_device(&mut self, device: &str) {
         self.instance.values.forget_device(self.rule, device);
-        // `onUnknown` has to look at the values again.
+        // The safe state may be due now.
         self.instance.last_step_ms = None;
         let state = &mut self.instance.state;
         state.delayed.retain(|delayed| delayed.effect.device() != Some(device));

@@ -17,6 +17,7 @@ use super::index::InstanceKey;
 use super::input::{Event, Freshness, QualityReport, Report, TimedEvent};
 use super::instance::next_multiple;
 use super::state::InstanceState;
+use super::step::Environment;
 use super::totals::DailyTotal;
 use super::triggers::Stimulus;
 use super::values::{LatestValues, MINUTE_MS};
@@ -224,7 +225,9 @@ impl<E: Evaluator> EventBatch<'_, E> {
             let arrivals = values.update(rule, name, totals, report, &environment.calendar, now_ms);
             let is_frequent = matches!(rule.trigger, Trigger::Interval { .. });
             if report.origin == Freshness::Live && (is_frequent || arrivals.can_trigger(rule)) {
-                self.cache.request(rule, &values.row(rule, totals, &environment.calendar, now_ms));
+                let mut row = values.row(rule, totals, &environment.calendar, now_ms);
+                values.fill_with_last_readings(&mut row, rule, totals, &environment.calendar, now_ms);
+                self.cache.request(rule, &row);
             }
         };
         if is_wildcard {
@@ -331,10 +334,15 @@ impl<E: Evaluator> EventBatch<'_, E> {
     async fn evaluate(&mut self, key: &InstanceKey, stimulus: Stimulus) {
         let engine = &mut *self.engine;
         let running = &engine.rules[&key.rule];
-        let row = engine.environment.row(&running.rule, &running.instances[&key.instance]);
+        let instance = &running.instances[&key.instance];
+        let Environment { calendar, now_ms, .. } = &engine.environment;
+        let mut row = engine.environment.row(&running.rule, instance);
+        let has_last_readings =
+            instance.values.fill_with_last_readings(&mut row, &running.rule, &instance.state.totals, calendar, *now_ms);
         let results = self.cache.get(&running.rule, &row, self.evaluator).await;
         engine.environment.outcome.is_interrupted |= results.contains(&Err(PluginFault::Stopped));
-        while let Some(situation) = engine.step(key, results, |step| step.advance(stimulus)).flatten() {
+        let (results, last_results) = if has_last_readings { (&[][..], results) } else { (results, &[][..]) };
+        while let Some(situation) = engine.step(key, results, |step| step.advance(stimulus, last_results)).flatten() {
             let was_timer = matches!(situation.trigger, RuleTrigger::Timer);
             let is_last = matches!(situation.trigger, RuleTrigger::Values(_));
             let decision = self.evaluator.decide(situation).await;

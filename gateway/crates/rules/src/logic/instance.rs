@@ -206,9 +206,11 @@ impl Instance {
         }
     }
 
-    /// Until then, `onUnknown` waits for values that have never arrived.
+    /// Until then, the safe state waits for values that have never arrived.
     pub(super) fn grace_end_ms(&self, rule: &Rule) -> Option<i64> {
-        rule.on_unknown?;
+        if rule.on_unknown.is_none() && !self.is_stuck_without_reading(rule) {
+            return None;
+        }
         let max_age_ms = rule.sources.iter().filter_map(|source| source.max_age_ms).min();
         Some(self.started_ms + max_age_ms.unwrap_or(MIN_SILENCE_MS) + 1)
     }

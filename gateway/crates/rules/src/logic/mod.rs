@@ -41,6 +41,7 @@ mod tests;
 mod totals;
 mod triggers;
 mod units;
+mod unknown_values;
 mod values;
 
 pub(crate) use self::counted_totals::CountedTotals;

@@ -249,14 +249,11 @@ fn lost_value_problem(rule: &Rule, instance: &Instance) -> Option<String> {
     if !matches!(rule.trigger, Trigger::Condition) || rule.on_unknown.is_some() {
         return None;
     }
-    let has_left_safe_state = !instance.is_unfired(rule) && instance.branch() != rule.preferred_branch();
     let address = &instance.values.first_without_reading(rule)?.address;
-    // A backup from before the first reading also lacks what the rule has switched on since.
-    let may_have_left_safe_state = instance.restored_ms.is_some()
-        && instance.state.must_secure
-        && !address.is_wildcard()
-        && rule.actions.iter().any(|action| action.is_command() && action.is_safe());
-    if !instance.state.is_active && !has_left_safe_state && !may_have_left_safe_state {
+    // A backup from before the first reading also lacks what the rule has switched on since. A reboot rarely does.
+    let may_have_switched =
+        !instance.is_unfired(rule) || (instance.restored_ms.is_some() && rule.actions.iter().any(Action::is_safe));
+    if !instance.state.is_active && !(may_have_switched && instance.is_stuck_without_reading(rule)) {
         return None;
     }
     let value = address.for_instance(&instance.name);

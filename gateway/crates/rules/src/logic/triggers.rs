@@ -5,6 +5,7 @@ use tidegate_base::time::timestamps;
 use tidegate_plugin::{DeviceValue, RuleSituation};
 
 use super::actions::{describe_fault, is_repeated};
+use super::evaluator::Evaluated;
 use super::firing::{Cause, Effect};
 use super::input::{Freshness, Report};
 use super::instance::BACKLOG_GAP_MS;
@@ -99,7 +100,9 @@ impl InstanceStep<'_> {
     }
 
     /// Handles the stimulus and everything that is due. Returns a situation if the rule's plugin has to decide.
-    pub(super) fn advance(&mut self, stimulus: Stimulus) -> Option<RuleSituation> {
+    ///
+    /// `last_results` are those for the last readings, if a value is unknown and the rule may still act on them.
+    pub(super) fn advance(&mut self, stimulus: Stimulus, last_results: &[Evaluated]) -> Option<RuleSituation> {
         self.instance.state.totals.iter_mut().for_each(|total| total.beat(self.now_ms));
         let arrivals = match stimulus {
             Stimulus::Reading(arrivals) => arrivals,
@@ -118,7 +121,7 @@ impl InstanceStep<'_> {
         let basis = self.take_basis(arrivals, has_resumed);
         // The state comes first, because a transition cancels delayed actions.
         if self.rule.trigger.has_state() {
-            self.update_state(basis);
+            self.update_state(basis, last_results);
         }
         self.run_delayed();
         self.confirm_state_if_current();
@@ -132,11 +135,11 @@ impl InstanceStep<'_> {
             self.fire_safe_commands(branch);
         } else if let Some(due_ms) = self.take_occurrence() {
             self.due_ms = due_ms;
-            self.fire(Cause::Schedule, Reach::All);
+            self.fire_trigger(Cause::Schedule, Reach::All, last_results);
         } else if !arrivals.is_empty() {
-            self.fire(Cause::Arrival, Reach::All);
+            self.fire_trigger(Cause::Arrival, Reach::All, last_results);
         } else if basis == Basis::Backlog {
-            self.fire(Cause::Arrival, Reach::Harmless);
+            self.fire_trigger(Cause::Arrival, Reach::Harmless, last_results);
         }
         None
     }
@@ -183,7 +186,7 @@ impl InstanceStep<'_> {
     }
 
     /// Whether the rule should be active, apart from its timing.
-    fn wanted_state(&mut self) -> Option<bool> {
+    pub(super) fn wanted_state(&mut self) -> Option<bool> {
         let is_active = self.instance.state.is_active;
         if let Trigger::Silence { after_ms } = self.rule.trigger {
             let is_silent = self.now_ms >= self.instance.last_arrival_ms + after_ms;
@@ -204,12 +207,15 @@ impl InstanceStep<'_> {
     /// | Stored or late, and a change has begun: a postponed safe branch, or a `for` with only harmless actions | With all actions |
     /// | From a backlog | With the harmless actions; the others wait for a live reading |
     /// | Stored or late otherwise | Not at all |
-    fn update_state(&mut self, basis: Basis) {
+    fn update_state(&mut self, basis: Basis, last_results: &[Evaluated]) {
         if self.environment.is_blind(self.rule, self.instance) {
             return self.enter_safe_state();
         }
+        let is_reading = matches!(basis, Basis::Reading | Basis::Backlog);
         let Some(wanted) = self.wanted_state() else {
-            self.handle_unknown();
+            if !self.with_results(last_results).follow_last_readings(is_reading, basis == Basis::Backlog) {
+                self.handle_unknown();
+            }
             return self.reassert_while_unknown();
         };
         let follows_time = self.rule.uses_local_time() || matches!(self.rule.trigger, Trigger::Silence { .. });
@@ -225,7 +231,6 @@ impl InstanceStep<'_> {
             }
             self.reassert_at_threshold(is_current || basis == Basis::Backlog);
         } else if may_act || (basis == Basis::Backlog && self.has_harmless_effect(Branch::of(wanted))) {
-            let is_reading = matches!(basis, Basis::Reading | Basis::Backlog);
             if !wanted || self.has_held_long_enough(is_reading) {
                 self.change_state(wanted, if may_act { Reach::All } else { Reach::Harmless });
             }
@@ -258,7 +263,7 @@ impl InstanceStep<'_> {
         of_branch.any(is_always_harmless) || self.has_alarm_to_clear(branch)
     }
 
-    fn has_held_long_enough(&mut self, is_reading: bool) -> bool {
+    pub(super) fn has_held_long_enough(&mut self, is_reading: bool) -> bool {
         let state = &mut self.instance.state;
         if self.rule.hold_ms.is_some() {
             state.true_since_ms.get_or_insert(self.now_ms);
@@ -274,7 +279,7 @@ impl InstanceStep<'_> {
         self.rule.hold_ms.is_none() || is_confirmed && self.is_due(self.instance.hold_end_ms(self.rule))
     }
 
-    fn change_state(&mut self, is_active: bool, reach: Reach) {
+    pub(super) fn change_state(&mut self, is_active: bool, reach: Reach) {
         self.instance.state.is_postponed = true;
         if self.is_ahead(self.instance.blocked_until_ms(self.rule)) {
             return;
@@ -283,29 +288,6 @@ impl InstanceStep<'_> {
         if self.admit_firing() || Branch::of(is_active) == self.rule.preferred_branch() {
             self.transition(is_active, if is_active { Cause::Activated } else { Cause::Cleared }, reach);
         }
-    }
-
-    fn handle_unknown(&mut self) {
-        let is_active = self.instance.state.is_active;
-        let safe = match self.rule.on_bad_value {
-            Some(branch) if self.instance.values.first_bad_value(self.rule).is_some() => Some(branch == Branch::Then),
-            _ => self.rule.on_unknown.filter(|_| !self.awaits_first_values()),
-        };
-        if let Some(safe) = safe {
-            if safe != is_active || self.instance.state.since_ms.is_none() {
-                self.transition(safe, Cause::Unknown, Reach::All);
-            }
-            self.resume();
-            self.environment.reconciler.confirm_state(self.key, self.now_ms);
-        } else if self.is_safe_branch_postponed() {
-            return self.change_state(!is_active, Reach::All);
-        }
-        self.instance.state.reset_pending();
-    }
-
-    pub(super) fn awaits_first_values(&self) -> bool {
-        let has_expired = self.instance.values.expiry_times(self.rule).any(|expiry_ms| self.is_due(expiry_ms));
-        self.results.is_empty() && !has_expired && self.is_ahead(self.instance.grace_end_ms(self.rule))
     }
 
     pub(super) fn transition(&mut self, is_active: bool, cause: Cause, reach: Reach) {
@@ -382,7 +364,7 @@ impl InstanceStep<'_> {
     }
 
     /// The safe actions of a rule that seems never to have fired, but whose record of that may be lost.
-    fn take_actions_for_restore(&mut self) -> Vec<DelayedAction> {
+    pub(super) fn take_actions_for_restore(&mut self) -> Vec<DelayedAction> {
         if !std::mem::take(&mut self.instance.state.must_secure) || !self.instance.is_unfired(self.rule) {
             return Vec::new();
         }
@@ -444,6 +426,16 @@ impl InstanceStep<'_> {
         Some(due_ms)
     }
 
+    /// Answers the trigger of a rule that has no state, as far as its values are known.
+    fn fire_trigger(&mut self, cause: Cause, reach: Reach, last_results: &[Evaluated]) {
+        let is_too_old = self.instance.values.has_value_beyond_max_age(self.rule, self.now_ms);
+        match self.rule.on_bad_value {
+            Some(branch) if is_too_old => self.fire_safe_commands(branch),
+            _ if last_results.is_empty() => self.fire(cause, reach, |_| true),
+            _ => self.with_results(last_results).fire_on_last_readings(cause),
+        }
+    }
+
     /// Takes a rule that has no state to its safe branch.
     fn fire_safe_commands(&mut self, branch: Branch) {
         let mut actions = self.plan_branch(branch, |_| true);
@@ -453,8 +445,8 @@ impl InstanceStep<'_> {
         }
     }
 
-    /// Fires a rule that has no state.
-    fn fire(&mut self, cause: Cause, reach: Reach) {
+    /// Fires a rule that has no state, with those actions within `reach` that `select` accepts.
+    pub(super) fn fire(&mut self, cause: Cause, reach: Reach, select: impl Fn(&DelayedAction) -> bool) {
         self.instance.fault = None;
         let Some(is_true) = self.rule.when.map_or(Some(true), |when| self.truth(when)) else { return };
         if is_true && self.is_ahead(self.instance.cooldown_end_ms(self.rule)) {
@@ -462,7 +454,7 @@ impl InstanceStep<'_> {
         }
         let branch = Branch::of(is_true);
         let mut actions = self.plan_branch(branch, |_| true);
-        actions.retain(|action| reach == Reach::All || self.is_harmless(action));
+        actions.retain(|action| select(action) && (reach == Reach::All || self.is_harmless(action)));
         let is_missed = cause == Cause::Schedule && self.is_late(self.due_ms);
         if is_missed {
             actions.retain(|action| self.is_safe_alone(action));

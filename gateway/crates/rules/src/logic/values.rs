@@ -236,7 +236,8 @@ impl LatestValues {
             // actions of a `silent` rule can name the last reading.
             let outlasts_quality =
                 (source.is_daily() && rule.on_bad_value.is_none()) || matches!(rule.trigger, Trigger::Silence { .. });
-            slot.value(source, totals, calendar, now_ms).filter(|_| slot.quality() == Quality::Good || outlasts_quality)
+            let is_known = (slot.quality() == Quality::Good || outlasts_quality) && !slot.has_expired(source, now_ms);
+            slot.value(source, totals, calendar, now_ms).filter(|_| is_known)
         };
         let mut row: Row = self.0.iter().zip(&rule.sources).map(to_value).collect();
         if rule.reads_clock {
@@ -247,6 +248,34 @@ impl LatestValues {
             row.extend([hour, weekday].map(|number| number.map(DeviceValue::Number)));
         }
         row
+    }
+
+    /// Fills the unknown values of `row` with their last readings. Returns whether the rule may act on the result.
+    pub(super) fn fill_with_last_readings(
+        &self,
+        row: &mut Row,
+        rule: &Rule,
+        totals: &[DailyTotal],
+        calendar: &Calendar,
+        now_ms: i64,
+    ) -> bool {
+        // Without another value or the clock, a condition can only repeat its last result.
+        let can_change = !matches!(rule.trigger, Trigger::Condition) || row.iter().any(Option::is_some);
+        if !rule.acts_on_last_readings || !row.contains(&None) || !can_change {
+            return false;
+        }
+        for (cell, (slot, source)) in row.iter_mut().zip(self.0.iter().zip(&rule.sources)) {
+            // A rate describes a moment, and does not hold until the next reading.
+            if cell.is_none() && !matches!(source.derivation, Derivation::Rate { .. }) {
+                *cell = slot.value(source, totals, calendar, now_ms);
+            }
+        }
+        true
+    }
+
+    pub(super) fn has_value_beyond_max_age(&self, rule: &Rule, now_ms: i64) -> bool {
+        let mut slots = self.0.iter().zip(&rule.sources);
+        slots.any(|(slot, source)| source.max_age_ms.is_some() && slot.has_expired(source, now_ms))
     }
 
     /// For each value, the first time at which it is too old or stale.
@@ -367,6 +396,10 @@ impl Slot {
         self.latest.is_some().then_some(self.time_ms + max_age_ms + 1)
     }
 
+    fn has_expired(&self, source: &ValueSource, now_ms: i64) -> bool {
+        self.expiry_ms(source).is_some_and(|expiry_ms| expiry_ms <= now_ms)
+    }
+
     fn value(
         &self,
         source: &ValueSource,
@@ -375,9 +408,6 @@ impl Slot {
         now_ms: i64,
     ) -> Option<DeviceValue> {
         let latest = self.latest.as_ref()?;
-        if self.expiry_ms(source).is_some_and(|expiry_ms| expiry_ms <= now_ms) {
-            return None;
-        }
         let number = match source.derivation {
             Derivation::Latest => return Some(latest.clone()),
             Derivation::Rate { window_ms } => {

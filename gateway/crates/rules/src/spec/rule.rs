@@ -65,6 +65,8 @@ pub struct Rule {
     pub(crate) on_unknown: Option<bool>,
     /// The branch that the rule takes while a value is stale or unavailable. `None` keeps the state.
     pub(crate) on_bad_value: Option<Branch>,
+    /// Whether it still switches off and raises alarms while a value is unknown, because it has no branch for that.
+    pub(crate) acts_on_last_readings: bool,
     /// As declared, else that of `onUnknown`, else the one that switches something off.
     pub(crate) safe_branch: Option<Branch>,
     pub(crate) cooldown_ms: Option<i64>,
@@ -111,6 +113,7 @@ impl Rule {
             min_off_ms: parse_duration("minOff", &spec.min_off)?,
             on_unknown: spec.on_unknown.filter(|mode| *mode != OnUnknown::Keep).map(|mode| mode == OnUnknown::Then),
             on_bad_value: None,
+            acts_on_last_readings: false,
             safe_branch: None,
             cooldown_ms: parse_duration("cooldown", &spec.cooldown)?,
             repeat_ms: parse_duration("repeat", &spec.repeat)?,
@@ -171,6 +174,7 @@ impl Rule {
             reads_clock: false,
             on_unknown: None,
             on_bad_value: None,
+            acts_on_last_readings: false,
             repeat_ms: None,
             override_ms: None,
             actions: Vec::new(),

@@ -71,6 +71,9 @@ impl Rule {
             !self.expressions().is_empty() && !matches!(self.trigger, Trigger::Silence { .. } | Trigger::Manual);
         let declared = declared.filter(|_| decides_by_values);
         self.on_bad_value = self.on_unknown.map(Branch::of).or(declared.filter(|_| spec.on_unknown.is_none()));
+        let is_urgent = |action: &Action| action.is_command() || matches!(action.kind, ActionKind::Alarm { .. });
+        self.acts_on_last_readings =
+            decides_by_values && declared.is_none() && spec.on_unknown.is_none() && self.actions.iter().any(is_urgent);
         Ok(())
     }
 

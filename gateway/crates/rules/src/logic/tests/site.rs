@@ -27,7 +27,7 @@ pub(super) fn ms(minute: i64) -> i64 {
     START_MS + minute * MINUTE_MS
 }
 
-/// Stands in for the sandbox. It knows expressions with one operator, and one plugin.
+/// Stands in for the sandbox. It knows expressions with one operator, their `&&` and `||`, and one plugin.
 #[derive(Default)]
 pub(super) struct FakeEvaluator {
     pub(crate) calls: usize,
@@ -39,6 +39,13 @@ fn calculate(source: &str, rule: &Rule, row: &Row) -> Option<DeviceValue> {
     let names = || rule.reads().map(|(alias, _)| alias).chain(["hour", "weekday"]);
     let value = |word: &str| row[names().position(|name| name == word)?].clone();
     let number = |word: &str| word.parse().ok().or_else(|| as_number(&value(word)?));
+    let truth = |source| calculate(source, rule, row)?.as_on_off();
+    if let Some((left, right)) = source.split_once(" && ") {
+        return Some(DeviceValue::OnOff(truth(left)? && truth(right)?));
+    }
+    if let Some((left, right)) = source.split_once(" || ") {
+        return Some(DeviceValue::OnOff(truth(left)? || truth(right)?));
+    }
     match source.split(' ').collect::<Vec<_>>()[..] {
         [left, ">", right] => Some(DeviceValue::OnOff(number(left)? > number(right)?)),
         [left, "<", right] => Some(DeviceValue::OnOff(number(left)? < number(right)?)),
