@@ -252,22 +252,48 @@ async fn the_setup_is_copied_daily_by_default_and_can_be_restored() {
 }
 
 #[tokio::test]
-async fn a_restore_revives_no_deleted_user_or_revoked_key() {
+async fn a_restore_revives_no_revoked_access() {
+    const DEVICES: &str = "/inventory/managedObjects";
+    const NEW_PASSWORD: &str = "a newer password";
     let mut gateway = Gateway::start().await;
     for name in ["ann", "bob"] {
-        gateway.add_user("edge", name, "ROLE_INVENTORY_READ").await;
+        gateway.add_user("edge", name, "ROLE_INVENTORY_READ,ROLE_ALARM_READ").await;
     }
     succeed(&gateway, &["site", "create", "north"]);
+    succeed(&gateway, &["api-client", "create", "app", "--nothing"]);
+    succeed(&gateway, &["mqtt", "allow", "ann", "--publish", "doors/#"]);
     succeed(&gateway, &["backup", "--complete", "box.tar"]);
     gateway.delete("/user/edge/users/bob").await.expect(204);
+    gateway.put("/user/edge/users/ann", &json!({"password": NEW_PASSWORD})).await.expect(200);
+    succeed(&gateway, &["user", "update", "ann", "--remove-roles", "ROLE_ALARM_READ"]);
+    succeed(&gateway, &["mqtt", "revoke", "ann"]);
     succeed(&gateway, &["site", "revoke", "north"]);
-    gateway.kill9();
+    gateway.delete("/tidegate/v1/api-clients/app").await.expect(204);
 
-    let output = succeed(&gateway, &["restore", "box.tar", "--data", "data", "--force"]);
-    assert!(output.contains("stay deleted: edge/bob.") && output.contains("stay revoked: north."), "{output}");
-    gateway.start_process().await;
-    for (name, status) in [("ann", 200), ("bob", 401)] {
-        gateway.get("/inventory/managedObjects").user(name, PASSWORD).await.expect(status);
+    for _ in 0..2 {
+        gateway.kill9();
+        let output = succeed(&gateway, &["restore", "box.tar", "--data", "data", "--force"]);
+        for text in ["stay deleted: edge/bob.", "stay deleted: app.", "stay revoked: north.", "tidegate user password"]
+        {
+            assert!(output.contains(text), "{output}");
+        }
+        gateway.start_process().await;
+        for (name, password, status) in [("ann", NEW_PASSWORD, 200), ("ann", PASSWORD, 401), ("bob", PASSWORD, 401)] {
+            gateway.get(DEVICES).user(name, password).await.expect(status);
+        }
+        gateway.get("/alarm/alarms").user("ann", NEW_PASSWORD).await.expect(403);
+        gateway.get("/tidegate/v1/api-clients/app").await.expect(404);
+        assert!(!succeed(&gateway, &["mqtt", "permissions"]).contains("doors/#"));
+        assert_eq!(gateway.get("/tidegate/v1/sites/north").await.expect(200).json()["state"], "revoked");
     }
-    assert_eq!(gateway.get("/tidegate/v1/sites/north").await.expect(200).json()["state"], "revoked");
+    let log = gateway.get("/tidegate/v1/audit?kind=user&action=delete").await.expect(200).json();
+    assert_eq!(log["entries"].as_array().unwrap().len(), 1, "{log}");
+
+    // The way in for an operator who does not know the newer password.
+    gateway.stop().await;
+    succeed(&gateway, &["user", "--data", "data", "update", "ann", "--add-roles", "ROLE_ALARM_READ"]);
+    let reset = ["user", "--data", "data", "password", "ann"];
+    assert!(gateway.command(&reset, &[("TIDEGATE_NEW_PASSWORD", PASSWORD)], "reset").await.0);
+    gateway.start_process().await;
+    gateway.get("/alarm/alarms").user("ann", PASSWORD).await.expect(200);
 }

@@ -65,9 +65,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> anyhow::Result<()> {
     drop(lock);
     lines.insert(0, format!("Restored {name} into {}.", args.data.display()));
     if has_service {
-        lines.push(
-            "The passwords are those of the backup, so admin.env may have one that is no longer valid.".to_owned(),
-        );
+        lines.push("The passwords are those of the restored gateway, so the one in admin.env may be wrong.".to_owned());
     }
     // Starting the database of an earlier version would upgrade it again.
     let is_upgrade_copy =
@@ -91,7 +89,7 @@ fn describe_upgrade_copy(file: &Path) -> Option<String> {
     let written = file.metadata().and_then(|metadata| metadata.modified()).ok()?;
     let written_ms = Timestamp::try_from(written).ok()?.as_millisecond();
     Some(format!(
-        "Readings, rules and passwords are now as they were when the copy was made. The file is dated {}.",
+        "Readings and rules are now as they were when the copy was made. The file is dated {}.",
         timestamps::format_ms(written_ms)
     ))
 }

@@ -17,7 +17,7 @@ use tidegate_base::process::data_dir::{
 };
 use tidegate_base::process::fault_points;
 use tidegate_base::text::file_kind::{ExpectedFile, FileKind, SIGNATURE_BYTES};
-use tidegate_store::{FILE_NAME, Revocations, StoreError};
+use tidegate_store::{FILE_NAME, RevokedAccess, StoreError};
 
 use crate::archive::{self, DATABASE_ENTRY, damaged};
 use crate::contents::{ENVIRONMENT_FILE, normalize};
@@ -158,23 +158,21 @@ impl StagedRestore {
         }
     }
 
-    /// Takes out of the backup the users and the keys of sites that the replaced database has revoked since. It blocks.
+    /// Takes out of the backup the access that the replaced database has revoked since. It blocks.
     pub fn apply_revocations(&mut self) -> anyhow::Result<()> {
-        let Revocations { users, sites } =
-            tidegate_store::apply_revocations(&self.database(), &self.replaced_database())
-                .context("cannot keep deleted users and revoked keys out of the backup")?;
-        if !users.is_empty() {
-            self.notes.push(format!(
-                "These users were deleted after the backup, and stay deleted: {}. If you need one, or have no \
-                 administrator left, use `tidegate user create` with --data.",
-                users.join(", ")
-            ));
+        let revocations = tidegate_store::apply_revocations(&self.database(), &self.replaced_database())
+            .context("cannot keep revoked access out of the backup")?;
+        for (kind, names) in &revocations {
+            self.notes.push(format!("{}: {}.", describe_revoked(*kind), names.join(", ")));
         }
-        if !sites.is_empty() {
-            self.notes.push(format!(
-                "The keys of these sites were revoked after the backup, and stay revoked: {}.",
-                sites.join(", ")
-            ));
+        let affects_logins =
+            |kind| matches!(kind, RevokedAccess::User | RevokedAccess::Password | RevokedAccess::Roles);
+        if revocations.iter().any(|(kind, _)| affects_logins(*kind)) {
+            self.notes.push(
+                "If you cannot log in, or have no administrator left, stop the gateway and use `tidegate user password`, \
+                 `update` or `create` with --data."
+                    .to_owned(),
+            );
         }
         Ok(())
     }
@@ -288,6 +286,19 @@ impl StagedRestore {
         flush_file(File::open(&self.data_dir)?)?;
         fault_points::point("restore-install");
         Ok(())
+    }
+}
+
+fn describe_revoked(kind: RevokedAccess) -> &'static str {
+    match kind {
+        RevokedAccess::User => "These users were deleted after the backup, and stay deleted",
+        RevokedAccess::Password => "These users keep the passwords that they got after the backup",
+        RevokedAccess::Roles => "These users lost roles after the backup, and do not get them back",
+        RevokedAccess::MqttPermissions => "These users keep the MQTT permissions that they got after the backup",
+        RevokedAccess::ApiClient => "These API clients were deleted after the backup, and stay deleted",
+        RevokedAccess::ApiClientRights => "These API clients keep the key and the ACL that they got after the backup",
+        RevokedAccess::Destination => "These destinations were deleted after the backup, and stay deleted",
+        RevokedAccess::SiteKey => "The keys of these sites were revoked after the backup, and stay revoked",
     }
 }
 

@@ -35,7 +35,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use backup::restored_ids::skip_ids_for_restore;
-pub use backup::revocations::{Revocations, apply_revocations};
+pub use backup::revocations::{Revocations, RevokedAccess, apply_revocations};
 pub use backup::series::backup_series;
 pub use backup::{BackupError, BackupScope, DatabaseCopy, back_up_running, back_up_stopped};
 pub use disk_space::{DatabaseSize, SpaceRequest, StoreFill, available_bytes, kept_copy_bytes};
