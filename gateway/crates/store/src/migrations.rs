@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 83] = files![
+const FILES: [(&str, &str); 84] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -98,6 +98,7 @@ const FILES: [(&str, &str); 83] = files![
     "0082_reading_times",
     "0083_secured_targets",
     "0084_site_defaults",
+    "0085_influx_output_fields",
 ];
 
 /// Every schema version, oldest first, with its SQL embedded in the binary.
@@ -153,7 +154,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 83] = [
+    const RELEASED: [(i64, &str); 84] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -237,5 +238,6 @@ mod tests {
         (82, "d68a3e20dce9"),
         (83, "afbe166423a4"),
         (84, "6a70a8254e8f"),
+        (85, "9c7fee99dcaf"),
     ];
 }

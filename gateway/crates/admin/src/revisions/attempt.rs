@@ -20,8 +20,8 @@ use super::state::{Installation, StoredRevisions, Trial, describe_item, load_pre
 use crate::AdminState;
 use crate::site_file::field_errors::DocumentError;
 use crate::site_file::revision_steps::{
-    DataPolicy, ItemHashes, ItemName, ItemNames, RevisionStep, mark_legacy_inputs, mark_legacy_tables, outline,
-    set_default_rule_unit, snapshot,
+    DataPolicy, ItemHashes, ItemName, ItemNames, RevisionStep, mark_legacy_inputs, mark_legacy_outputs,
+    mark_legacy_tables, outline, set_default_rule_unit, snapshot,
 };
 use crate::site_file::source::{SiteFile, TomlFile};
 use crate::site_file::{ItemKind, SiteFileReport, file_hash};
@@ -147,12 +147,13 @@ impl Rendered {
 
     fn step(&self, kept: &ItemNames, removed: &ItemNames, data: DataPolicy) -> RevisionStep {
         let mut document = self.file.site.clone();
-        // A revision never changes, so nobody can add an option to its tables and inputs, or correct its rules.
+        // A revision never changes, so nobody can add an option to its items, or correct its rules.
         let is_legacy = is_legacy_version(&self.version);
         if is_legacy {
             mark_legacy_tables(&mut document);
             set_default_rule_unit(&mut document, REPORTED_UNIT);
             mark_legacy_inputs(&mut document);
+            mark_legacy_outputs(&mut document);
         }
         RevisionStep {
             document,

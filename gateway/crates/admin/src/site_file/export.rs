@@ -56,7 +56,7 @@ pub(super) async fn describe(
         (ItemKind::Table, tables::export(app, caller, plugin_form).await?),
         (ItemKind::Stream, streams::export(app).await?),
         (ItemKind::Topic, topics::export(app, tenant)),
-        (ItemKind::Output, outputs::export(app, tenant, &labels, secrets)),
+        (ItemKind::Output, outputs::export(app, tenant, &labels, plugin_form, secrets)),
         (ItemKind::Subscription, subscriptions::export(app, tenant, &labels).await?),
         (ItemKind::DeviceSettings, devices::export(app, tenant)),
         (ItemKind::Input, inputs::export(app, tenant, &labels, plugin_form, secrets)),

@@ -14,7 +14,7 @@ use super::field_errors::{Fields, to_text};
 const LEGACY_MARK: &str = "legacyInputs";
 
 /// Calls [`mark_legacy_inputs`] for a stored site file that the migration has marked.
-pub(crate) fn upgrade_stored(document: &mut Value) {
+pub(super) fn upgrade_stored(document: &mut Value) {
     if document.as_object_mut().and_then(|sections| sections.remove(LEGACY_MARK)).is_some() {
         mark_legacy_inputs(document);
     }

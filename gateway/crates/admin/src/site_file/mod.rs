@@ -30,6 +30,7 @@ mod item_records;
 mod journal;
 mod mqtt_permissions;
 mod output_queues;
+mod output_series;
 mod outputs;
 mod plan;
 mod planned_plugin;

@@ -14,9 +14,11 @@ use tidegate_server::http::caller::Caller;
 use super::document::{ItemKind, SETTINGS_NAME};
 use super::export::describe;
 use super::field_errors::DocumentError;
-pub(crate) use super::input_naming::{mark_legacy_inputs, upgrade_stored};
+pub(crate) use super::input_naming::mark_legacy_inputs;
 use super::item_records::Occasion;
 use super::journal::ApplyOptions;
+pub(crate) use super::journal::upgrade_stored;
+pub(crate) use super::output_series::mark_legacy_outputs;
 pub(crate) use super::plan::DataPolicy;
 pub(crate) use super::plan::ItemNames;
 use super::plugins::PluginForm;
@@ -134,6 +136,7 @@ pub(crate) async fn snapshot(app: &AdminState) -> Result<Value, ApiError> {
     // Likewise for the units of a rule.
     set_default_rule_unit(&mut document, "");
     super::input_naming::prevent_inheritance(&mut document);
+    super::output_series::prevent_inheritance(&mut document);
     Ok(document)
 }
 

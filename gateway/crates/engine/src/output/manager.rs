@@ -189,7 +189,7 @@ impl OutputManager {
         let settings = OutputSettings { target, paused: row.try_get("paused")? };
         let (last_delivered, dropped) = (row.try_get("last_delivered")?, row.try_get("dropped_dead_letters")?);
         let dead_letters = self.0.dead_letters.load(id, &topic, text("consumer")?, last_delivered, dropped).await?;
-        let influx = InfluxState::load(&self.0.dead_letters.readers, row, self.0.units.get().cloned()).await?;
+        let influx = InfluxState::load(&self.0.dead_letters.readers, id, self.0.units.get().cloned()).await?;
         let connection = self.attach(&topic, text("consumer")?).await?;
         let output = self.new_consumer(id, row.try_get("created")?, &connection, settings, dead_letters);
         self.spawn(Output { influx, ..output }, connection);

@@ -7,6 +7,7 @@ use tidegate_base::json::{JsonFields, write_field};
 use tidegate_base::notification_frame::ParsedNotification;
 
 use super::consumer::Output;
+use super::formats::influx::InfluxState;
 use super::rendering::MessageRenderer;
 use super::skips::SkipReason;
 use super::transport::OutgoingMessage;
@@ -33,7 +34,8 @@ impl Output {
         let loop_guard = self.loop_guard.lock().clone();
         let transport = self.active.lock().options.as_ref().map(|options| options.transport.clone());
         let render = |body: Option<Bytes>| -> Result<OutgoingMessage, SkipReason> {
-            let influx = self.influx.for_preview(self.id);
+            // The output's own state must not learn of a message that is never sent.
+            let influx = InfluxState::new(self.id, None);
             let renderer = MessageRenderer {
                 target: &settings.target,
                 topic: &self.topic,

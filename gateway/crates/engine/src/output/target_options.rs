@@ -13,6 +13,7 @@ use tidegate_client::field_checks::parse_headers;
 use tidegate_client::secret_filter::SecretFilter;
 use tidegate_client::target_secrets;
 
+use super::formats::influx::series_fields;
 use super::formats::tidegate::LinkOptions;
 use super::formats::{self, Format};
 use super::kinds::home_assistant::HomeAssistantConfig;
@@ -140,6 +141,7 @@ impl OutputTarget {
             return Err(InvalidInput::new("token", "cannot be kept when the uri changes; give it again"));
         }
         let restored_field = target_secrets::restore(&mut update, &self.stored, &kind.schema)?;
+        series_fields::inherit(&mut update, &self.stored);
         let expands_placeholders = self.expands_placeholders || update["uri"] != self.stored["uri"];
         let target = Self::parse_stored(&update.to_string(), expands_placeholders, limits)?;
         let has_same_endpoint = target.endpoint() == self.endpoint();
@@ -165,6 +167,7 @@ impl OutputTarget {
         let template = destination.template(expands_placeholders)?;
         stored["headers"] = json!(destination.shared().headers);
         destination.normalize(&mut stored);
+        series_fields::remove_defaults(&mut stored);
         Ok(Self { kind, destination, format, template, expands_placeholders, headers, stored })
     }
 
@@ -227,6 +230,22 @@ mod tests {
         let shown =
             json!({"uri": "mqtt://u:***@h/t", "headers": {"X-Site": "***"}, "mqttVersion": "mqtt3.1.1", "qos": 0});
         assert_eq!(reparsed.to_redacted_json(), shown);
+    }
+
+    #[test]
+    fn an_update_keeps_the_series_fields_that_it_omits() {
+        let target = |fields: &str| format!(r#"{{"uri":"https://a.example/write",{fields}}}"#);
+        let stored = parse(&target(r#""format":"influx","shownUnits":false,"lookupTags":false"#)).unwrap();
+        for (fields, expected) in [
+            (r#""format":"influx""#, [Some(false), Some(false)]),
+            (r#""format":"influx","shownUnits":true"#, [None, Some(false)]),
+            (r#""format":"influx","lookupTags":null"#, [Some(false), None]),
+            (r#""format":"values","shownUnits":false"#, [None, None]),
+        ] {
+            let updated = stored.parse_update(&target(fields), &JsonLimits::default()).unwrap().stored;
+            let found = series_fields::SERIES_FIELDS.map(|name| updated.get(name).map(|value| *value == true));
+            assert_eq!(found, expected, "{fields}");
+        }
     }
 
     #[test]

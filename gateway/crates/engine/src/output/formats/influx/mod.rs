@@ -5,6 +5,7 @@ mod line_protocol;
 pub mod names;
 pub(crate) mod points;
 mod precision;
+pub mod series_fields;
 pub mod units;
 
 use std::borrow::Cow;
@@ -13,8 +14,7 @@ use std::sync::Arc;
 use hyper::Uri;
 use schemars::JsonSchema;
 use serde::Deserialize;
-use sqlx::sqlite::SqliteRow;
-use sqlx::{Row as _, SqlitePool};
+use sqlx::SqlitePool;
 use tidegate_base::json::{InvalidInput, JsonFields};
 use tidegate_base::message::Action;
 use tidegate_store::StoreError;
@@ -33,9 +33,16 @@ use crate::output::transport::OutgoingMessage;
 /// `influx` writes InfluxDB's line protocol in compressed batches; `uri` needs the write path, such as
 /// `/api/v2/write?org=NAME&bucket=NAME`.
 #[derive(Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 pub(super) struct InfluxConfig {
     #[serde(flatten)]
     tags: TagsField,
+    /// Whether a new series gets the unit that the device's page shows, or else that of its first reading. Only for the
+    /// format `influx`. Default: true; an update that omits it keeps it.
+    shown_units: Option<bool>,
+    /// Whether the row that the transform `lookup` adds becomes tags. Only for the format `influx`. Default: true; an
+    /// update that omits it keeps it.
+    lookup_tags: Option<bool>,
 }
 
 impl FormatConfig for InfluxConfig {
@@ -51,7 +58,12 @@ impl FormatConfig for InfluxConfig {
             ));
         }
         let tags = ConstantTags::new(&self.tags.validate()?)?;
-        Ok(Arc::new(InfluxFormat { precision: Precision::from_uri(&uri)?, tags }))
+        Ok(Arc::new(InfluxFormat {
+            precision: Precision::from_uri(&uri)?,
+            tags,
+            uses_shown_units: self.shown_units.unwrap_or(true),
+            has_lookup_tags: self.lookup_tags.unwrap_or(true),
+        }))
     }
 }
 
@@ -60,41 +72,31 @@ pub(crate) struct InfluxState {
     pub(crate) points: InfluxPoints,
     pub(crate) units: InfluxUnits,
     directory: Option<Arc<dyn UnitDirectory>>,
-    /// These keep the series of an output that version 0.5.0 has created.
-    keeps_sent_units: bool,
-    omits_row_tags: bool,
 }
 
 impl InfluxState {
     pub(crate) fn new(output_id: u64, directory: Option<Arc<dyn UnitDirectory>>) -> Self {
         let points = InfluxPoints::new(output_id);
         let units = InfluxUnits::new(output_id);
-        Self { points, units, directory, keeps_sent_units: false, omits_row_tags: false }
+        Self { points, units, directory }
     }
 
-    /// `row` is the output's in the table `push`.
     pub(crate) async fn load(
         readers: &SqlitePool,
-        row: &SqliteRow,
+        output_id: u64,
         directory: Option<Arc<dyn UnitDirectory>>,
     ) -> Result<Self, StoreError> {
-        let output_id = row.try_get("id")?;
-        let keeps_sent_units = row.try_get("keeps_sent_units")?;
-        let omits_row_tags = row.try_get("omits_row_tags")?;
         let points = InfluxPoints::load(readers, output_id).await?;
         let units = InfluxUnits::load(readers, output_id).await?;
-        Ok(Self { points, units, directory, keeps_sent_units, omits_row_tags })
-    }
-
-    /// A state for a message that is never sent, and that this one must not learn of.
-    pub(crate) fn for_preview(&self, output_id: u64) -> Self {
-        Self { omits_row_tags: self.omits_row_tags, ..Self::new(output_id, None) }
+        Ok(Self { points, units, directory })
     }
 }
 
 struct InfluxFormat {
     precision: Precision,
     tags: ConstantTags,
+    uses_shown_units: bool,
+    has_lookup_tags: bool,
 }
 
 impl InfluxFormat {
@@ -122,13 +124,13 @@ impl Format for InfluxFormat {
         let device = &context.devices.external_id(&message);
         let source = message.notification_path().source;
         let settings = influx.directory.as_ref().and_then(|units| units.of_source(&transforms.topic.tenant, source));
-        let follows_page = &|| !influx.keeps_sent_units && !transforms.may_convert();
+        let follows_page = &|| self.uses_shown_units && !transforms.may_convert();
         let series = DeviceSeries { units: &influx.units, device, settings: settings.as_deref(), follows_page };
         let renderer = LineRenderer {
             precision: self.precision,
             points: &influx.points,
             series: Some(&series),
-            transforms: (!influx.omits_row_tags).then_some(transforms),
+            transforms: self.has_lookup_tags.then_some(transforms),
             message_id: context.message_id.cast_signed(),
             is_replayed: message.is_replayed(),
             is_overtaken: message.is_overtaken,

@@ -2,7 +2,7 @@
 //!
 //! A series gets its unit with its first reading: the one that the device's page shows. Later readings are converted to
 //! it, whatever the sender or the page changes to. Where the receiver may expect another unit, the first reading keeps
-//! its own: after a transform, and in an output from before units were remembered.
+//! its own: after a transform, and in an output with `shownUnits = false`.
 
 use std::collections::BTreeSet;
 use std::hash::Hasher as _;
