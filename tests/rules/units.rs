@@ -104,6 +104,48 @@ async fn a_rule_for_a_new_device_keeps_the_unit_of_its_first_reading() {
     post_reading(&gateway, &meter, 4000.0, "W").await;
     let expected = json!({"state": "inactive", "units": {"meter/p": "kW"}, "firings": []});
     assert_eq!(wait_for_rule(&gateway, "high", "", &expected).await["instances"][0]["values"]["p"], 4);
+
+    // The export is no change here, and switches at the same power on a gateway whose first reading is in W.
+    let exported = run(&gateway, &["export"]).unwrap();
+    apply(&gateway, &exported, &[]).unwrap();
+    assert_eq!(gateway.get(&format!("{RULES}/high")).await.expect(200).json()["units"], Value::Null);
+    let new = Gateway::start().await;
+    apply(&new, &exported, &[]).unwrap();
+    let meter = create_device(&new, "meter").await;
+    for (watts, state) in [(4000.0, "inactive"), (6000.0, "active")] {
+        post_reading(&new, &meter, watts, "W").await;
+        assert_eq!(rule_status(&new, "high").await["state"], state, "{watts} W");
+    }
+    assert_eq!(run(&new, &["export"]).unwrap(), exported);
+}
+
+#[tokio::test]
+async fn a_unit_that_cannot_work_is_reported_when_the_rule_is_saved() {
+    let gateway = Gateway::start().await;
+    let meter = create_device(&gateway, "meter").await;
+    post_reading(&gateway, &meter, 2000.0, "W").await;
+    let in_unit = |address: &str, unit: &str| {
+        let mut rule = high_power(address);
+        rule["units"] = json!({address: unit});
+        rule
+    };
+    let mismatch = "meter/p is in W, which cannot be converted to the rule's kWh";
+    assert_contains(&put_rule(&gateway, "high", &in_unit("meter/p", "kWh")).await.expect(422).text(), &[mismatch]);
+    let created = put_rule(&gateway, "high", &in_unit("meter/p", "kW")).await.expect(201).json();
+    assert!(!created["warnings"].to_string().contains("converted"), "{created}");
+
+    let created = put_rule(&gateway, "each", &in_unit("*/p", "kWh")).await.expect(201).json();
+    assert_contains(&created["warnings"].to_string(), &["*/p is in W on at least one device"]);
+    let site = json!({"rules": {"filed": in_unit("meter/p", "kWh")}});
+    let report = gateway.put("/tidegate/v1/site", &site).await.expect(200).json();
+    assert_contains(&report["warnings"].to_string(), &[mismatch]);
+
+    // A sender's wrong unit blocks no edit.
+    post_reading(&gateway, &meter, 230.0, "V").await;
+    let mut edited = high_power("meter/p");
+    edited["label"] = json!("High power");
+    let replaced = put_rule(&gateway, "high", &edited).await.expect(200).json();
+    assert_contains(&replaced["warnings"].to_string(), &["meter/p is in V"]);
 }
 
 /// Expects a command for the valve, and reports its number.

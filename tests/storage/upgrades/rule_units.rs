@@ -90,7 +90,7 @@ async fn rules_on_converted_values_keep_their_switching_points() {
     let new = Gateway::start().await;
     fs::write(new.path("site.toml"), exported).unwrap();
     run(&new, &["apply", "site.toml"]);
-    assert_eq!(new.get("/tidegate/v1/rules/high").await.json()["units"], json!({"*": "reported"}));
+    assert_eq!(new.get("/tidegate/v1/rules/high").await.json()["units"], json!({"*": "reported", "meter/p": "W"}));
 
     // A sender that changes its unit no longer moves the threshold.
     post_reading(&gateway, &json!("1000"), 3.001, "kW").await;

@@ -21,7 +21,10 @@ use crate::AdminState;
 /// mistaken for a complete one. Sections that no user of the tenant can manage are omitted.
 pub(super) async fn export(app: &AdminState, caller: &Caller) -> Result<Value, ApiError> {
     let _setup_guard = app.setup_locks.lock(caller.principal.tenant.clone()).await;
-    describe(app, caller, PluginForm::Content, SecretForm::Reference).await
+    let mut document = describe(app, caller, PluginForm::Content, SecretForm::Reference).await?;
+    // Hashes and snapshots omit these units, because a reading must not look like a local edit.
+    rules::add_first_units(app, &caller.principal.tenant, &mut document);
+    Ok(document)
 }
 
 /// Whether the gateway has anything to run or to serve, beyond what its first start creates.

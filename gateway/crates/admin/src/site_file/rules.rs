@@ -61,7 +61,7 @@ pub(super) async fn plan_and_prune(
     if let Some(calendar) = calendar.as_ref().filter(|_| !planner.trusts_rules) {
         let Planner { caller, errors, warnings, commands, .. } = planner;
         let mut validator = RuleValidator { app, principal: &caller.principal, calendar, errors, warnings };
-        validator.check_for_storing(&plan.candidates, &kept, commands, ranges).await?;
+        validator.check_for_storing(&plan.candidates, &kept, commands, ranges, &mut units).await?;
     }
     Ok(())
 }
@@ -120,8 +120,15 @@ impl RulePlan {
             planner.errors.add_invalid(&item.path, error);
             return Ok(());
         }
-        let current = stored.map(|stored| render(&stored, stored_plugin));
-        let desired = render(&spec, plugin.as_ref().map(PlannedPluginRef::canonical));
+        let mut current = stored.map(|stored| render(&stored, stored_plugin));
+        let mut desired = render(&spec, plugin.as_ref().map(PlannedPluginRef::canonical));
+        // A file that names the unit of a first reading, as an export does, changes nothing.
+        if let Some((current, running)) =
+            current.as_mut().zip(planner.app.rules.get_compiled(planner.tenant, &item.name))
+        {
+            write_first_units(&running, current);
+            write_first_units(&rule, &mut desired);
+        }
         let change = planner.compare(KIND, &item.name, current.as_ref(), &desired);
         if change.is_some() {
             planner.app.rules.check_rights(&planner.caller.principal, &item.name, Some(&rule))?;
@@ -179,6 +186,22 @@ pub(super) fn export(app: &AdminState, tenant: &Tenant, labels: &PluginLabels) -
     let rules = app.rules.list(tenant);
     let label = |spec: &RuleSpec| spec.plugin.as_ref().map(|named| labels.render(named));
     rules.iter().map(|(name, spec)| (name.to_string(), render(spec, label(spec)))).collect()
+}
+
+/// Names the units that the rules of an export have taken from first readings, which can differ on another gateway.
+pub(super) fn add_first_units(app: &AdminState, tenant: &Tenant, document: &mut Value) {
+    for (name, fields) in document.get_mut("rules").and_then(Value::as_object_mut).into_iter().flatten() {
+        if let Some((rule, fields)) = app.rules.get_compiled(tenant, name).zip(fields.as_object_mut()) {
+            write_first_units(&rule, fields);
+        }
+    }
+}
+
+fn write_first_units(rule: &Rule, fields: &mut Fields) {
+    // A device can send a unit that `units` would refuse.
+    for (value, unit) in rule.first_units().into_iter().filter(|(_, unit)| !unit.contains(char::is_control)) {
+        fields.entry("units").or_insert_with(|| json!({}))[value] = unit.into();
+    }
 }
 
 fn render(spec: &RuleSpec, plugin: Option<Value>) -> Fields {

@@ -4,6 +4,8 @@
 //! `kept_addresses.rs`). `id:` with a number always means the object id, so that every device has an address that no
 //! other device can take.
 
+use std::sync::Arc;
+
 use hyper::StatusCode;
 use tidegate_base::message::Tenant;
 use tidegate_plugin::SourceDirectory as _;
@@ -35,6 +37,14 @@ pub async fn candidates(app: &App, tenant: &Tenant, address: &str) -> sqlx::Resu
     let query = sqlx::query_scalar(sql).bind(tenant.as_str()).bind(address).bind(MAX_CANDIDATES);
     let ids: Vec<i64> = query.fetch_all(&mut *connection).await?;
     Ok(ids.into_iter().map(i64::cast_unsigned).collect())
+}
+
+/// Returns every address by which a user can name the device: each of its external ids, and then its id.
+pub fn all_addresses(app: &App, id: u64) -> Vec<Arc<str>> {
+    let mut addresses = Vec::new();
+    app.inventory.for_each_external_id(id, |address| addresses.push(address.into()));
+    addresses.push(format!("id:{id}").into());
+    addresses
 }
 
 /// Returns an address that means this device and no other.

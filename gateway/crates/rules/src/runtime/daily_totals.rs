@@ -2,9 +2,9 @@
 //!
 //! History is read before the step, because a day of many devices takes seconds, and control must go on meanwhile.
 
+use tidegate_core::devices::address::all_addresses;
 use tidegate_core::error::ApiError;
 
-use super::devices::all_addresses;
 use super::rule_set::{Definition, RuleSet};
 use super::tenant::TenantRules;
 use crate::logic::{CountedTotals, HardwareChange};

@@ -19,13 +19,6 @@ use tidegate_server::http::caller::Caller;
 use crate::logic::{Freshness, Report};
 use crate::spec::Name;
 
-/// Every address by which a rule can name the device: its id, and each of its external ids.
-pub(super) fn all_addresses(app: &App, device: u64) -> Vec<Name> {
-    let mut addresses: Vec<Name> = vec![format!("id:{device}").into()];
-    app.inventory.for_each_external_id(device, |address| addresses.push(address.into()));
-    addresses
-}
-
 /// The devices whose values a tenant's rules have seen.
 #[derive(Default)]
 pub(super) struct KnownDevices {

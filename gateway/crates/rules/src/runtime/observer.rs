@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tidegate_base::message::Tenant;
+use tidegate_core::devices::address::all_addresses;
 use tidegate_core::error::ApiError;
 use tidegate_core::gate::Power;
 use tidegate_core::reported::{
@@ -15,7 +16,6 @@ use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_input::command::RouteLoss;
 use tidegate_plugin::DeviceValue;
 
-use super::devices::all_addresses;
 use super::registry::Rules;
 use super::tenant::Notification;
 use super::watched::{DeviceWatch, WatchedValues};

@@ -97,6 +97,11 @@ impl Rule {
         self.units.iter().find(|own| covers(&own.address, value))?.unit.get()
     }
 
+    /// The values whose units are known, each with the unit of the rule's numbers.
+    pub fn known_units(&self) -> impl Iterator<Item = (&ValueRef, &Name)> {
+        self.units.iter().filter_map(|own| Some((&own.address, own.unit.get()?)))
+    }
+
     /// Whether another unit of this value would change when the rule acts, or what it does.
     pub fn depends_on_unit(&self, address: &ValueRef) -> bool {
         let sets_number = |action: &Action| {

@@ -8,7 +8,7 @@ use std::collections::{HashMap, HashSet};
 use tidegate_base::text::suggestion;
 use tidegate_base::units::Conversion;
 use tidegate_core::current_values::value_names;
-use tidegate_core::devices::address::{ambiguous_address, candidates};
+use tidegate_core::devices::address::{all_addresses, ambiguous_address, candidates};
 use tidegate_core::error::ApiError;
 use tidegate_input::command::{RequestUnit, convert_value};
 use tidegate_plugin::{DeviceValue, Settable, SettableKind, TrialRunner, World};
@@ -235,11 +235,7 @@ impl<'a> DeviceChecks<'a> {
     /// The id for each address of the devices that the checks have found so far. Other rules can use any of them.
     pub(super) async fn ids_by_address(&mut self) -> sqlx::Result<HashMap<Name, u64>> {
         let found: HashSet<u64> = self.ids.values().flatten().copied().collect();
-        let mut addresses: Vec<Name> = Vec::new();
-        for id in found {
-            addresses.push(format!("id:{id}").into());
-            self.app.inventory.for_each_external_id(id, |address| addresses.push(address.into()));
-        }
+        let addresses: Vec<Name> = found.into_iter().flat_map(|id| all_addresses(self.app, id)).collect();
         let mut ids = HashMap::new();
         for address in addresses {
             if let Ok(id) = self.find(&address).await? {

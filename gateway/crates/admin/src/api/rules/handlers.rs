@@ -257,7 +257,8 @@ async fn validate(
     let mut warnings = FieldErrors::default();
     let mut validator = RuleValidator { app, principal, calendar, errors: &mut errors, warnings: &mut warnings };
     let ranges = ValueRanges::stored(app, tenant);
-    validator.check_for_storing(&[candidate], &kept, &PlannedCommands::default(), &ranges).await?;
+    let mut units = UnitResolver::for_request(app, tenant);
+    validator.check_for_storing(&[candidate], &kept, &PlannedCommands::default(), &ranges, &mut units).await?;
     errors.into_result()?;
     Ok(warnings.into_vec())
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use tidegate_base::message::Tenant;
 use tidegate_base::units::Conversion;
 use tidegate_core::App;
-use tidegate_core::devices::address::candidates;
+use tidegate_core::devices::address::{all_addresses, candidates};
 use tidegate_core::devices::settings::DeviceSettings;
 use tidegate_rules::spec::{Rule, ValueRef};
 
@@ -91,12 +91,11 @@ impl ValueRanges {
             return Ok(by_address.iter().map(|(address, range)| (address.as_str(), range)).collect());
         }
         // The rule and the settings can use different addresses of the device.
-        let mut addresses = vec![read.device.to_string()];
+        let mut addresses = vec![read.device.clone()];
         if let [id] = candidates(app, tenant, &read.device).await?[..] {
-            addresses.push(format!("id:{id}"));
-            app.inventory.for_each_external_id(id, |address| addresses.push(address.to_owned()));
+            addresses.extend(all_addresses(app, id));
         }
-        let found = addresses.iter().filter_map(|address| by_address.get_key_value(address));
+        let found = addresses.iter().filter_map(|address| by_address.get_key_value(&**address));
         Ok(found.map(|(address, range)| (address.as_str(), range)).collect())
     }
 }

@@ -1,18 +1,21 @@
-//! Gives the new values of a rule the units that their pages show, before the rule is checked and stored.
+//! Gives the new values of a rule the units that their pages show, before the rule is checked and stored, and
+//! finds the units that cannot work.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
+use tidegate_base::text::shorten;
 use tidegate_base::units::{Conversion, is_convertible};
 use tidegate_core::current_values::{self, ValueData, value_names};
-use tidegate_core::devices::address::candidates;
+use tidegate_core::devices::address::{all_addresses, candidates};
 use tidegate_core::devices::settings::{DeviceSettings, ValueSettings};
 use tidegate_core::error::ApiError;
 use tidegate_plugin::SettableKind;
 use tidegate_rules::spec::{Rule, RuleSpec, ValueRef};
 
+use super::device_checks::Finding;
 use crate::AdminState;
 
 /// Few enough for the limit on the values of one read.
@@ -102,6 +105,29 @@ impl<'a> UnitResolver<'a> {
         Ok(Ok(()))
     }
 
+    /// Finds the units of a rule to which its values cannot be converted.
+    pub(super) async fn find_mismatches(&mut self, rule: &Rule) -> Result<Vec<Finding>, ApiError> {
+        let running = self.app.rules.get_compiled(self.tenant, &rule.name);
+        let mut findings = Vec::new();
+        for (value, unit) in rule.known_units().filter(|(value, _)| rule.depends_on_unit(value)) {
+            let found = self.find(value).await?;
+            let is_impossible = |shown: &&String| Conversion::between(shown, unit) == Conversion::Impossible;
+            let Some(shown) = found.shown.iter().find(is_impossible) else { continue };
+            let place = if value.is_wildcard() { " on at least one device" } else { "" };
+            let message = format!(
+                "{value} is in {}{place}, which cannot be converted to the rule's {unit}; correct the rule's unit, or \
+                 the value's with `tidegate device update`",
+                shorten(shown, 32)
+            );
+            // A device that has begun to send another unit must not block edits. A rule with `*` still works for the
+            // other devices, and a site file may also change what an input or another rule reports.
+            let is_new = running.as_ref().and_then(|running| running.unit_of(value)) != Some(unit);
+            let is_certain = is_new && !value.is_wildcard() && !self.is_site_file;
+            findings.push(if is_certain { Finding::Error(message) } else { Finding::Warning(message) });
+        }
+        Ok(findings)
+    }
+
     fn choose(&self, value: &ValueRef, found: FoundUnits) -> Result<Option<String>, InvalidInput> {
         let refusal = |reason: String, unit: &str| {
             let example = format!("units = {{ \"{value}\" = \"{unit}\" }}");
@@ -143,13 +169,11 @@ impl<'a> UnitResolver<'a> {
         let unset = ValueSettings::default();
         for devices in devices.chunks(DEVICES_PER_READ) {
             for (&device, current) in devices.iter().zip(current_values::get(app, devices).await?) {
-                let mut addresses = Vec::new();
-                app.inventory.for_each_external_id(device, |address| addresses.push(address.to_owned()));
-                addresses.push(format!("id:{device}"));
+                let addresses = all_addresses(app, device);
                 for address in &addresses {
-                    unclaimed.remove(address.as_str());
+                    unclaimed.remove(&**address);
                 }
-                let settings = addresses.iter().find_map(|address| self.settings.get(address));
+                let settings = addresses.iter().find_map(|address| self.settings.get(&**address));
                 let settings = settings.map_or(&unset, |settings| settings.value(&value.value));
                 match current.into_iter().find(|current| current.name().is_displayed_as(&value.value)) {
                     Some(current) if matches!(current.data, ValueData::Number(_)) => {

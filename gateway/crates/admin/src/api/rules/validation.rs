@@ -19,6 +19,7 @@ use super::device_checks::{DeviceChecks, Finding};
 use super::likely_mistakes::{comparison_with_text, likely_mistakes};
 use super::range_checks::ValueRanges;
 use super::safety_checks::{check_repetition, missing_safe_state};
+use super::units::UnitResolver;
 use crate::AdminState;
 use crate::site_file::field_errors::{DocumentPath, FieldErrors};
 
@@ -81,6 +82,7 @@ impl RuleValidator<'_> {
         kept: &[&Rule],
         planned: &PlannedCommands,
         ranges: &ValueRanges,
+        units: &mut UnitResolver<'_>,
     ) -> Result<(), ApiError> {
         self.check_for_running(candidates).await;
         self.check_loops(candidates, kept);
@@ -88,6 +90,12 @@ impl RuleValidator<'_> {
         devices.expect_stored_values(candidates.iter().map(|candidate| &candidate.rule));
         for candidate in candidates {
             self.check_devices(&mut devices, candidate).await?;
+            // The status of an unchanged rule already has this problem.
+            if candidate.is_changed {
+                for finding in units.find_mismatches(&candidate.rule).await? {
+                    self.report(candidate, "units", Some(finding));
+                }
+            }
             for conflict in ranges.conflicts(self.app, &self.principal.tenant, &candidate.rule).await? {
                 self.report(candidate, &conflict.field, Some(Finding::Warning(conflict.message)));
             }
