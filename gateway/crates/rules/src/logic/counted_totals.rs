@@ -73,10 +73,7 @@ impl RuleEngine {
         let mut affected = Vec::new();
         for running in self.rules.values_mut() {
             running.common_values.expect_new_hardware(&running.rule, &Name::default(), change);
-            let sources = &running.rule.sources;
-            let reads_device =
-                |key: &InstanceKey| sources.iter().any(|source| change.affects(&source.address, &key.instance));
-            affected.extend(running.keys(None).into_iter().filter(reads_device));
+            affected.extend(running.keys_reading(|address, instance| change.affects(address, instance)));
         }
         for key in affected {
             self.step(&key, &[], |step| step.instance.values.expect_new_hardware(step.rule, &key.instance, change));

@@ -227,10 +227,7 @@ impl RuleEngine {
             running
                 .common_values
                 .start_new_baselines(&running.rule, totals, calendar, |address| is_affected(address, ""));
-            let sources = &running.rule.sources;
-            let reads_value =
-                |key: &InstanceKey| sources.iter().any(|source| is_affected(&source.address, &key.instance));
-            affected.extend(running.keys(None).into_iter().filter(reads_value));
+            affected.extend(running.keys_reading(|address, instance| is_affected(address, instance)));
         }
         for key in affected {
             self.step(&key, &[], |step| {
@@ -249,10 +246,7 @@ impl RuleEngine {
         let mut affected = Vec::new();
         for running in self.rules.values_mut() {
             running.common_values.forget_readings(&running.rule, "", deleted);
-            let sources = &running.rule.sources;
-            let reads_value =
-                |key: &InstanceKey| sources.iter().any(|source| deleted.are_of(&source.address, &key.instance));
-            affected.extend(running.keys(None).into_iter().filter(reads_value));
+            affected.extend(running.keys_reading(|address, instance| deleted.are_of(address, instance)));
         }
         for key in affected {
             self.step(&key, &[], |step| {
@@ -453,6 +447,13 @@ impl RuleEngine {
 }
 
 impl RunningRule {
+    /// The keys of the instances that read a certain value. `is_wanted` gets its address and the instance's name.
+    pub(super) fn keys_reading(&self, is_wanted: impl Fn(&ValueRef, &Name) -> bool) -> Vec<InstanceKey> {
+        let mut keys = self.keys(None);
+        keys.retain(|key| self.rule.sources.iter().any(|source| is_wanted(&source.address, &key.instance)));
+        keys
+    }
+
     /// The key of the device's instance if it has one, or without a device, those of all instances.
     pub(super) fn keys(&self, device: Option<&str>) -> Vec<InstanceKey> {
         let key = |(instance, _): (&Name, _)| InstanceKey { rule: self.rule.name.clone(), instance: instance.clone() };
