@@ -22,7 +22,7 @@ import { canaryNotice, justSaved } from "./summary.js";
  * @param {any} decoder
  * @param {string} text
  */
-function withUnits(decoder, text) {
+function withDecoderUnits(decoder, text) {
   if (decoder.plugin !== "json") return decoder;
   const { units, error } = parseUnits(text);
   if (error) throw new Error(`"Units": ${error}`);
@@ -118,7 +118,7 @@ export async function renderInputForm({ root, query, signal }, name) {
       ? (await load()).decoder
       : { plugin: values.plugin, settings: parseJsonField('"Settings"', values.settings) };
     const { decoderUnits = storedUnits } = values;
-    return { decoder: decoderUnits === storedUnits ? decoder : withUnits(decoder, decoderUnits) };
+    return { decoder: decoderUnits === storedUnits ? decoder : withDecoderUnits(decoder, decoderUnits) };
   }
 
   /** @param {Values} values */
