@@ -8,7 +8,7 @@ use tidegate_base::json::{InvalidInput, MAX_NAME_CHARS, is_too_long};
 use tidegate_base::reading::ValueClass;
 use tidegate_base::spec;
 use tidegate_base::time::duration;
-use tidegate_base::units::Conversion;
+use tidegate_base::units::{Conversion, is_convertible};
 
 /// Ages are announced and shown in whole seconds.
 const MIN_MAX_AGE_MS: i64 = 1000;
@@ -122,6 +122,13 @@ impl ValueSettings {
         if let (Some(assumed), Some(unit)) = (&self.assumed_unit, &self.unit)
             && Conversion::between(assumed, unit) == Conversion::Impossible
         {
+            if is_convertible(assumed) && !is_convertible(unit) {
+                let reason = format!(
+                    "is {unit}, an unknown unit to which the readings in {assumed} cannot be converted; check its \
+                     spelling, or to relabel the numbers, also set `assumedUnit` to {unit}"
+                );
+                return Err(InvalidInput::new("unit", reason));
+            }
             let reason = format!("is {assumed}, which cannot be converted to `unit` ({unit}); change or remove it");
             return Err(InvalidInput::new("assumedUnit", reason));
         }
@@ -192,6 +199,8 @@ mod tests {
                 value(json!({"unit": "W", "assumedUnit": "°C"})),
                 "values.t.assumedUnit: is °C, which cannot be converted",
             ),
+            (value(json!({"unit": "Farenheit", "assumedUnit": "°C"})), "values.t.unit: is Farenheit, an unknown unit"),
+            (value(json!({"unit": "°F", "assumedUnit": "Celcius"})), "values.t.assumedUnit: is Celcius, which"),
             (value(json!({"min": "low"})), "values.t.min: must be a number"),
             (value(json!({"class": "meter"})), "values.t.class: must be 'gauge', 'counter' or 'state'"),
             (value(json!({"maxAge": "2"})), "values.t.maxAge: \"2\" is not a duration"),
