@@ -224,6 +224,8 @@ async fn another_unit_converts_and_a_correction_relabels() {
     expect(22.0, "°C").await;
     cli(&gateway, "device update meter p --unit °F");
     expect(71.6, "°F").await;
+    let (is_ok, _, error) = gateway.run(&["device", "update", "meter", "p", "--unit", "Farenheit"], "");
+    assert!(!is_ok && error.contains("values.p.unit: is Farenheit, an unknown unit"), "{error}");
     let exported = gateway.get(SITE).await.expect(200).json();
     assert_eq!(exported["devices"]["meter"]["values"]["p"], json!({"unit": "°F", "assumedUnit": "°C", "max": 212}));
 
@@ -239,6 +241,42 @@ async fn another_unit_converts_and_a_correction_relabels() {
     expect(3.0, "psi").await;
     cli(&gateway, "device update meter p --ignored-unit psi");
     expect(3.0, "bar").await;
+}
+
+#[tokio::test]
+async fn influxql_has_one_unit_without_a_current_one_and_names_what_it_leaves_out() {
+    let gateway = Gateway::start().await;
+    let meter = Meter::create(&gateway).await;
+    let start: Timestamp =
+        (Timestamp::now() - SignedDuration::from_hours(72)).strftime("%FT12:00:00Z").to_string().parse().unwrap();
+    let readings = [(230.0, "V"), (1000.0, "W"), (2.0, "kW"), (3.0, ""), (4.0, "")];
+    for (second, (number, unit)) in (0..).zip(readings) {
+        post(&gateway, &meter.id, start + SignedDuration::from_secs(second), number, unit).await;
+    }
+    let second = |second: i64| format!("{}ms", start.as_millisecond() + 1000 * second);
+    let statements = [
+        "SELECT+p+FROM+p".to_owned(),
+        format!("SELECT+p+FROM+p+WHERE+time>{}+AND+time<{}", second(0), second(2)),
+        "SELECT+sum(p)+FROM+p".to_owned(),
+    ];
+    let path =
+        format!("/influx/query?db=tidegate&q={}", statements.join("%3B").replace('>', "%3E").replace('<', "%3C"));
+    for is_sealed in [false, true] {
+        if is_sealed {
+            compact(&gateway).await;
+            assert_eq!(select_number(&gateway, "SELECT count(*) FROM measurement_chunk").await, 1);
+        }
+        let results = gateway.get(&path).await.expect(200).json()["results"].take();
+        for (index, (numbers, has_warning)) in
+            [(&[1.0, 2.0, 3.0, 4.0][..], true), (&[1.0], false), (&[10.0], true)].into_iter().enumerate()
+        {
+            let result = &results[index];
+            let rows = result["series"][0]["values"].as_array().unwrap_or_else(|| panic!("{result}"));
+            assert_eq!(Vec::from_iter(rows.iter().map(|row| row[1].as_f64().unwrap())), numbers, "{result}");
+            let warning = result["messages"][0]["text"].as_str().unwrap_or_default();
+            assert_eq!(warning.contains(r#"their field: "p"."p" of meter;"#), has_warning, "{result}");
+        }
+    }
 }
 
 #[tokio::test]

@@ -107,7 +107,7 @@ pub fn execute(
             None => executor::run(statement, options, storage, &mut writer, &mut warnings).err(),
             Some(_) => Some(QueryError("not executed".to_owned())),
         };
-        warnings.extend(storage.take_warning());
+        warnings.extend(storage.take_warnings());
         writer.end_statement(&warnings, error.as_ref())?;
     }
     writer.finish()

@@ -44,8 +44,8 @@ pub trait Storage {
     fn scan<'a>(&'a self, request: &ScanRequest<'_>) -> Result<Box<dyn BlockCursor + 'a>, QueryError>;
 
     /// Says what the statement that has just run could not see. It is called once after each statement.
-    fn take_warning(&self) -> Option<String> {
-        None
+    fn take_warnings(&self) -> Vec<String> {
+        Vec::new()
     }
 
     /// Fails if the query has been cancelled or is past its deadline. It is called for each block.

@@ -6,7 +6,8 @@ use std::time::Instant;
 use tidegate_store::chunk::{Chunk, ChunkError, Position, Summary};
 use tidegate_store::{Snapshot, StoreError};
 
-use super::series_set::SeriesSet;
+use super::series_set::{SeriesName, SeriesSet};
+use crate::devices::settings::ValueSettings;
 use crate::history::chunk_cursor::{ChunkCursor, ChunkEntry};
 use crate::history::rows::search_rows_until;
 use crate::history::selection::Selection;
@@ -26,11 +27,17 @@ pub struct LatestReadings {
     pub by_value: BTreeMap<usize, LatestReading>,
     /// If set, the search passes over this number and over 0.
     skipped: Option<f64>,
+    /// If set, the search passes over the readings that have no unit under these settings.
+    unit_settings: Option<ValueSettings>,
 }
 
 impl LatestReadings {
     fn is_wanted(&self, number: f64) -> bool {
         self.skipped.is_none_or(|skipped| number != skipped && number != 0.0)
+    }
+
+    fn is_wanted_unit(&self, declared: &str) -> bool {
+        self.unit_settings.as_ref().is_none_or(|settings| !settings.unit_of(declared).is_empty())
     }
 
     /// Whether no reading up to `position` can replace the one that has been found.
@@ -43,7 +50,8 @@ impl LatestReadings {
     }
 
     fn offer(&mut self, value: usize, position: Position, number: f64, unit: &str) {
-        if self.is_wanted(number) && self.by_value.get(&value).is_none_or(|known| known.position <= position) {
+        let is_wanted = self.is_wanted(number) && self.is_wanted_unit(unit);
+        if is_wanted && self.by_value.get(&value).is_none_or(|known| known.position <= position) {
             self.by_value.insert(value, LatestReading { position, number, unit: unit.to_owned() });
         }
     }
@@ -74,6 +82,13 @@ impl LatestSearch {
     pub(super) fn for_counter(device: u64, series: SeriesSet, end_ms: i64, number: f64) -> Self {
         let mut search = Self::new(device, series, end_ms);
         search.found.skipped = Some(number);
+        search
+    }
+
+    /// Searches for the last reading of a series whose unit is known.
+    pub fn for_unit(device: u64, name: SeriesName, settings: ValueSettings) -> Self {
+        let mut search = Self::new(device, SeriesSet::of(name, 0), i64::MAX);
+        search.found.unit_settings = Some(settings);
         search
     }
 
@@ -122,8 +137,10 @@ impl LatestSearch {
     /// A summary has only the position of a series' last reading, and an earlier one may be wanted.
     fn needs_readings(&self, summary: &Summary, last: Position) -> bool {
         summary.series.iter().any(|series| {
-            !self.found.is_wanted(series.statistics.last.number)
-                && series.statistics.min < series.statistics.max
+            let statistics = &series.statistics;
+            let may_hide_number = !self.found.is_wanted(statistics.last.number) && statistics.min < statistics.max;
+            let may_hide_unit = !self.found.is_wanted_unit(&series.unit) && series.has_one_unit != Some(true);
+            (may_hide_number || may_hide_unit)
                 && self.series.values_of(series.name()).any(|value| !self.found.is_settled(value, last))
         })
     }
@@ -132,7 +149,10 @@ impl LatestSearch {
         for (name, value) in self.series.entries() {
             let readings = chunk.series(name.borrowed())?;
             let end = readings.times().partition_point(|time_ms| *time_ms < self.end_ms);
-            if let Some(index) = (0..end).rfind(|index| self.found.is_wanted(readings.point(*index).number)) {
+            let is_wanted = |index: &usize| {
+                self.found.is_wanted(readings.point(*index).number) && self.found.is_wanted_unit(readings.unit(*index))
+            };
+            if let Some(index) = (0..end).rfind(is_wanted) {
                 let point = readings.point(index);
                 let position = Position { time_ms: point.time_ms, id: chunk.ids()?[readings.row(index)] };
                 self.found.offer(*value, position, point.number, readings.unit(index));

@@ -29,7 +29,8 @@ impl SeriesName {
         Ok(found)
     }
 
-    pub(super) fn borrowed(&self) -> ValueName<'_> {
+    /// The same name, without ownership.
+    pub fn borrowed(&self) -> ValueName<'_> {
         ValueName { fragment: &self.fragment, series: &self.series }
     }
 }

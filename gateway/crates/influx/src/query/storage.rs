@@ -14,13 +14,14 @@ use tidegate_influxql::{
     BlockCursor, DatabaseChange, FieldKey, FieldType, PolicyNames, QueryError, ScanRequest, SeriesKey, Storage,
     TimeZone,
 };
+use tidegate_plugin::SourceDirectory as _;
 use tidegate_server::http::caller::Caller;
 use tokio::runtime::Handle;
 
 use super::own::view::{OwnView, SeriesSources, required_role};
 use super::reader::QueryReader;
 use super::scan::source::{self, PointSource};
-use super::scan::units::{DeviceUnits, UnitsByDevice};
+use super::scan::units::{DeviceUnits, OmittedFields, UnitsByDevice};
 use crate::catalog::Catalog;
 use crate::state::InfluxApp;
 
@@ -38,6 +39,7 @@ pub(super) struct UserStorage<'a> {
     last_combined: RefCell<Option<(String, Rc<SeriesSources>)>>,
     /// The measurement that was scanned last, with the units of its last device and of some that follow.
     units: RefCell<(String, UnitsByDevice)>,
+    omitted_fields: Rc<OmittedFields>,
 }
 
 impl<'a> UserStorage<'a> {
@@ -58,6 +60,7 @@ impl<'a> UserStorage<'a> {
             own,
             last_combined: RefCell::default(),
             units: RefCell::default(),
+            omitted_fields: Rc::default(),
         }
     }
 
@@ -100,7 +103,7 @@ impl<'a> UserStorage<'a> {
             // Each open cursor keeps them.
             current.retain(|value| measurement_name(&value.fragment) == measurement);
             current.shrink_to_fit();
-            (device, Rc::new(DeviceUnits { settings, current }))
+            (device, Rc::new(DeviceUnits::new(device, settings, current, self.omitted_fields.clone())))
         };
         self.units.replace((measurement.to_owned(), devices.into_iter().zip(all_values).map(to_units).collect()));
         Ok(())
@@ -193,11 +196,17 @@ impl Storage for UserStorage<'_> {
         source::open(self.reader, sources, &self.units.borrow().1, request)
     }
 
-    fn take_warning(&self) -> Option<String> {
-        let warning = self.own.take_warning()?;
-        // The next statement must list the series again, to get the warning too.
-        self.last_combined.take();
-        Some(warning)
+    fn take_warnings(&self) -> Vec<String> {
+        let omitted_sites = self.own.take_warning();
+        if omitted_sites.is_some() {
+            // The next statement must list the series again, to get the warning too.
+            self.last_combined.take();
+        }
+        let address_of = |device: u64| {
+            let external_id = self.app.core.inventory.external_id(&self.caller.principal.tenant, &device.to_string());
+            external_id.unwrap_or_else(|| format!("id:{device}"))
+        };
+        omitted_sites.into_iter().chain(self.omitted_fields.take_warning(address_of)).collect()
     }
 
     fn check(&self) -> Result<(), QueryError> {

@@ -28,7 +28,7 @@ pub(super) struct FieldLocator {
     /// Whether a field may be an aggregate of the `window` processor.
     pub(super) may_read_aggregates: bool,
     /// `None` for written points, which are returned as they were written.
-    units: Option<Rc<DeviceUnits>>,
+    pub(super) units: Option<Rc<DeviceUnits>>,
     converted: ConvertedFields,
 }
 
@@ -57,22 +57,23 @@ impl FieldLocator {
         self.units.as_ref().map_or(Conversion::Identity, |units| units.conversion(value, declared))
     }
 
-    /// The index for [`FieldLocator::set`]. A reading that cannot be converted has none, and is left out.
-    fn to_index(&self, field: usize, conversion: Conversion) -> Option<usize> {
+    /// The index for [`FieldLocator::set`].
+    fn to_index(&self, field: usize, conversion: Conversion) -> usize {
         match conversion {
-            Conversion::Identity => Some(field),
-            Conversion::Linear { .. } => Some(self.fields.len() + 1 + self.converted.index_of(field, conversion)),
-            Conversion::Impossible => None,
+            Conversion::Identity => field,
+            _ => self.fields.len() + 1 + self.converted.index_of(field, conversion),
         }
     }
 
     /// Sets a value that [`FieldLocator::locate`] has found. The indexes after those of [`PointBuffer::set`] stand for
-    /// numbers that need converting.
+    /// numbers that need converting. One that cannot be converted is left out.
     #[inline]
     pub(super) fn set(&self, points: &mut PointBuffer, point: usize, index: usize, value: StoredValue<'_>) {
         let Some(converted) = index.checked_sub(self.fields.len() + 1) else { return points.set(point, index, value) };
         let (field, conversion) = self.converted.get(converted);
-        if let Column::Float(values) = &mut points.0.columns[field] {
+        if let (Conversion::Impossible, Some(units)) = (conversion, &self.units) {
+            units.note_omission(&self.name, &self.fields[field].name);
+        } else if let Column::Float(values) = &mut points.0.columns[field] {
             values[point] = value.to_f64().map(|number| conversion.apply(number));
         }
     }
@@ -138,7 +139,7 @@ impl FieldLocator {
                 if self.may_read_aggregates {
                     fields.push(field);
                 }
-                found.extend(self.to_index(field, conversion()).map(|index| (index, in_object(value.text))));
+                found.push((self.to_index(field, conversion()), in_object(value.text)));
             }
             if self.may_read_aggregates && measurement_name(value.name.fragment) == self.name {
                 for (suffix, text) in value.aggregates() {
@@ -152,7 +153,7 @@ impl FieldLocator {
         })?;
         // A series that is itself called `T_min` wins over the minimum of `T`.
         for (field, conversion, text) in aggregates.into_iter().filter(|(field, ..)| !fields.contains(field)) {
-            found.extend(self.to_index(field, conversion).map(|index| (index, text)));
+            found.push((self.to_index(field, conversion), text));
         }
         Ok(())
     }

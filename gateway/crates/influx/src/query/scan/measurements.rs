@@ -215,6 +215,12 @@ impl BlockCursor for MeasurementCursor<'_> {
     fn next_block(&mut self, is_one_bucket: BucketTest<'_>) -> Result<Option<Block>, QueryError> {
         while !self.remaining.is_empty() {
             let (period, block) = self.reader.step(|snapshot| self.read_slice(snapshot, is_one_bucket))?;
+            if let Some(units) = &self.locator.units
+                && units.search_missing(self.reader)?
+            {
+                // The slice was read without those units.
+                continue;
+            }
             self.remaining.skip(period);
             let affordable = MAX_ROWS.min(self.reader.block_bytes() / self.point_bytes());
             self.max_points = affordable.clamp(self.max_points, 8 * self.max_points);
