@@ -315,11 +315,10 @@ async fn series_in_influxdb_keeps_its_unit_and_gets_the_row_of_a_table() {
 #[tokio::test]
 async fn upgrade_keeps_the_scale_and_the_tags_of_an_output_to_influxdb() {
     const ROWS: &str = r#"
-INSERT INTO user(tenant, name, hash, roles, profile) VALUES ('edge', 'admin', 'HASH',
-  'ROLE_INVENTORY_ADMIN,ROLE_INVENTORY_READ,ROLE_IDENTITY_ADMIN,ROLE_MEASUREMENT_ADMIN,ROLE_MEASUREMENT_READ,ROLE_TIDEGATE_PLUGIN_ADMIN', '{}');
+INSERT INTO user(tenant, name, hash, roles, profile) VALUES ('edge', 'admin', 'HASH', 'ROLES', '{}');
 INSERT INTO device_settings(tenant, address, body) VALUES ('edge', 'meter', '{"values":{"p":{"unit":"kW"}}}');
-INSERT INTO subscription(id, tenant, body) VALUES (1006, 'edge',
-  '{"id":1006,"context":"tenant","subscription":"output.db","apis":["measurements"],"transforms":[{"plugin":"lookup","settings":{"table":"places"}}]}');
+INSERT INTO subscription(id, tenant, body) VALUES (1007, 'edge',
+  '{"id":1007,"context":"tenant","subscription":"output.db","apis":["measurements"],"transforms":[{"plugin":"lookup","settings":{"table":"places"}}]}');
 INSERT INTO topic(id, tenant, name) VALUES (1, 'edge', 'output.db');
 INSERT INTO consumer(id, topic, name, created) VALUES (1, 1, 'db', 1793534400000);
 INSERT INTO cursor(consumer, hi, holes) VALUES (1, 1, '[]');
@@ -330,13 +329,32 @@ UPDATE meta SET v = 6 WHERE k = 'message_id';
 "#;
     let mut gateway = Gateway::with_config(CONFIG).await;
     let mut influx = MockEndpoint::start().await;
+    let roles = sqlx::query_scalar("SELECT roles FROM user WHERE name = 'admin'");
+    let roles: String = roles.fetch_one(&mut gateway.database().await).await.unwrap();
     gateway.stop().await;
-    write_database(&gateway, 69, &ROWS.replace("TARGET", &influx_output(&influx).to_string())).await;
+    let rows = ROWS.replace("TARGET", &influx_output(&influx).to_string()).replace("ROLES", &roles);
+    write_database(&gateway, 69, &rows).await;
     gateway.start_process().await;
     gateway.call("PUT", "/tidegate/v1/tables/places").body("text/csv", "id,hall\nmeter,North\n").await.expect(200);
-    let mut meter = Meter::create(&gateway).await;
-    meter.send(&gateway, 2000.0, "W").await;
-    meter.send(&gateway, 3.0, "kW").await;
-    assert_eq!(shown(&gateway).await, "3 kW");
-    assert_eq!(take_lines(&mut influx, 2).await, ["p,device=meter,type=t p=2000", "p,device=meter,type=t p=3000"]);
+
+    // A site file from before the upgrade lacks the fields, and keeps them despite an edit.
+    let mut site = gateway.get(SITE).await.expect(200).json();
+    let output = site["outputs"]["db"].as_object_mut().unwrap();
+    assert_eq!([output.remove("shownUnits"), output.remove("lookupTags")], [Some(json!(false)), Some(json!(false))]);
+    output.insert("gzip".to_owned(), json!(false));
+    gateway.put(SITE, &site).await.expect(200);
+
+    let new = Gateway::with_config(CONFIG).await;
+    new.put(SITE, &gateway.get(SITE).await.expect(200).json()).await.expect(200);
+    for gateway in [&gateway, &new] {
+        let mut meter = Meter::create(gateway).await;
+        meter.send(gateway, 2000.0, "W").await;
+        meter.send(gateway, 3.0, "kW").await;
+        assert_eq!(shown(gateway).await, "3 kW");
+        assert_eq!(take_lines(&mut influx, 2).await, ["p,device=meter,type=t p=2000", "p,device=meter,type=t p=3000"]);
+    }
+
+    cli(&new, "output update db --set shownUnits=true");
+    let output = new.get(SITE).await.expect(200).json()["outputs"]["db"].take();
+    assert_eq!((output.get("shownUnits"), &output["lookupTags"]), (None, &json!(false)));
 }
