@@ -1,4 +1,5 @@
-//! One desired value, and how results, restarts and edits change it. `reports.rs` and `timers.rs` have the rest.
+//! One desired value and its phases. The other files of this module say how results, reports, timers, restarts and the
+//! changes of its rule move it between them.
 //!
 //! | Phase | Meaning | Sent again |
 //! |---|---|---|
@@ -16,11 +17,10 @@
 use serde::{Deserialize, Serialize};
 use tidegate_input::command::lifecycle::is_within_step;
 use tidegate_plugin::DeviceValue;
-use tidegate_store::PreviousRun;
 
 use crate::logic::firing::{DeliveryOptions, Effect, is_default};
 use crate::logic::index::InstanceKey;
-use crate::logic::input::{CommandFailure, Report, TargetTraits};
+use crate::logic::input::{Report, TargetTraits};
 use crate::logic::values::MINUTE_MS;
 use crate::spec::{Action, Branch, Rule, Upkeep, convert};
 
@@ -30,10 +30,6 @@ const MAX_BACKOFF_MS: i64 = 30 * MINUTE_MS;
 pub(super) const VERIFICATION_MS: i64 = 10 * MINUTE_MS;
 /// If a device loses a corrected value within this time, that counts as a refusal.
 pub(super) const STABLE_MS: i64 = 30_000;
-/// How soon a lease is renewed after its value was loaded.
-const RESUMED_RENEWAL_DELAY_MS: i64 = 500;
-/// No user can cancel a publication or a refused command, so those of a deleted rule are given up at this age.
-const MAX_ORPHAN_AGE_MS: i64 = 7 * 24 * 60 * MINUTE_MS;
 /// How long a device may take to report that its timer has expired.
 const EXPIRY_REPORT_MS: i64 = MINUTE_MS;
 /// The number of corrections in a row that raises the alarm.
@@ -135,9 +131,9 @@ pub(super) struct FormerLease {
     /// The value that the timer reverts.
     value: DeviceValue,
     /// The lease's duration plus [`EXPIRY_REPORT_MS`].
-    duration_ms: i64,
+    pub(super) duration_ms: i64,
     /// The latest time at which the device reports the expiry.
-    end_ms: i64,
+    pub(super) end_ms: i64,
 }
 
 /// What a restart forgets. Storing it would cost a write for each report and each refresh.
@@ -233,24 +229,6 @@ impl DesiredValue {
 
     pub(super) fn is_safe(&self) -> bool {
         self.options().is_safe
-    }
-
-    pub(in crate::logic) fn lasts_with_state(&self) -> bool {
-        self.lifetime == Lifetime::State
-    }
-
-    pub(in crate::logic) fn is_orphan(&self) -> bool {
-        self.lifetime == Lifetime::Orphan
-    }
-
-    /// Whether its rule has ended so long ago that it may be given up.
-    pub(super) fn is_old_orphan(&self, now_ms: i64) -> bool {
-        self.is_orphan() && now_ms - self.orphaned_ms.unwrap_or(self.requested_ms) > MAX_ORPHAN_AGE_MS
-    }
-
-    /// Whether it stays desired once it is settled.
-    pub(super) fn is_held(&self) -> bool {
-        matches!(self.lifetime, Lifetime::State | Lifetime::UntilReplaced) && self.phase != Phase::Ended
     }
 
     pub(in crate::logic) fn is_pending(&self) -> bool {
@@ -360,7 +338,7 @@ impl DesiredValue {
     }
 
     /// The lease that the device's timer may still be running for, if this command is replaced now.
-    fn remaining_lease(&self, now_ms: i64) -> Option<FormerLease> {
+    pub(super) fn remaining_lease(&self, now_ms: i64) -> Option<FormerLease> {
         let Some(lease_ms) = self.options().upkeep.lease_ms else {
             return self.former_lease.clone().filter(|lease| now_ms <= lease.end_ms);
         };
@@ -397,12 +375,6 @@ impl DesiredValue {
         self.progress.failures = 0;
     }
 
-    /// An at-most-once command cannot be a safe state, even if the gateway guessed that it is safe.
-    fn end_for_good(&mut self) {
-        self.command.update_options(|options| options.is_safe = false);
-        self.end();
-    }
-
     pub(super) fn make_due(&mut self, time_ms: i64) {
         self.phase = Phase::Due;
         self.progress.resend_ms = Some(time_ms);
@@ -418,188 +390,8 @@ impl DesiredValue {
         }
     }
 
-    /// The state of its rule has ended.
-    pub(super) fn release(&mut self) {
-        self.lifetime = Lifetime::Command;
-        if !self.is_safe() && !matches!(self.phase, Phase::Sent | Phase::Settled) {
-            self.end();
-        }
-    }
-
-    /// Its rule has been edited.
-    pub(super) fn adapt(&mut self, command: Effect, lifetime: Lifetime, now_ms: i64) {
-        let has_other_lease = command.options().upkeep.lease_ms != self.options().upkeep.lease_ms;
-        let becomes_safe = command.options().is_safe && !self.is_safe();
-        // The delivery of a publication is followed only if it is safe.
-        let may_be_lost =
-            matches!(self.phase, Phase::Failed | Phase::AwaitsReading) || matches!(command, Effect::Publish { .. });
-        self.former_lease = self.remaining_lease(now_ms);
-        self.command = command;
-        self.lifetime = lifetime;
-        if lifetime == Lifetime::Command {
-            self.release();
-        } else if becomes_safe && may_be_lost {
-            self.make_due(now_ms);
-        } else if has_other_lease && matches!(self.phase, Phase::Sent | Phase::Settled) && !self.is_manually_changed {
-            // The device's timer still has the old duration.
-            self.make_due(now_ms);
-        }
-    }
-
-    pub(super) fn make_orphan(&mut self, now_ms: i64) {
-        if !self.is_orphan() {
-            self.orphaned_ms = Some(now_ms);
-        }
-        self.lifetime = Lifetime::Orphan;
-        self.progress.failures = 0;
-        if self.phase != Phase::Sent {
-            self.make_due(now_ms);
-        }
-    }
-
-    /// Continues from the stored part.
-    pub(super) fn resume(&mut self, now_ms: i64) {
-        self.progress.is_interrupted = self.is_unsettled();
-        match self.phase {
-            Phase::Sent if self.is_unstored => self.distrust(now_ms),
-            Phase::Due => self.distrust(now_ms),
-            Phase::Failed => self.plan_retry(now_ms),
-            Phase::Settled if self.is_unverified => self.progress.verify_until_ms = Some(now_ms + VERIFICATION_MS),
-            _ => {}
-        }
-        // The lease may have expired while the gateway was not running, and the clock may be wrong.
-        if let Some(lease) = &mut self.former_lease {
-            lease.end_ms = now_ms + lease.duration_ms.max(VERIFICATION_MS);
-        }
-        // The reports of a failed commit come first, because one of them may show a person's change.
-        let upkeep = self.options().upkeep;
-        if let Some(interval_ms) = upkeep.lease_ms.and(upkeep.interval_ms()).filter(|_| self.phase == Phase::Settled) {
-            self.progress.sent_ms = Some(now_ms + RESUMED_RENEWAL_DELAY_MS - interval_ms);
-        }
-    }
-
-    /// Call this after a start.
-    pub(super) fn review(&mut self, doubt: Doubt, now_ms: i64) {
-        if self.phase == Phase::Ended || self.is_manually_changed {
-            // A person's change in a backup may be long over, and the rule may have switched on since.
-            if doubt == Doubt::AnyValue && self.is_safe() && self.lifetime != Lifetime::Command {
-                self.make_due(now_ms);
-            }
-            return;
-        }
-        if self.phase != Phase::Settled {
-            return;
-        }
-        let may_have_expired = self.is_held() && self.options().upkeep.lease_ms.is_some();
-        let may_have_changed = match doubt {
-            Doubt::None | Doubt::SafeValues => false,
-            Doubt::UnrecordedRun => self.is_safe(),
-            Doubt::AnyValue => self.is_held() || self.is_safe(),
-        };
-        if may_have_expired || may_have_changed {
-            self.distrust(now_ms);
-        } else if doubt == Doubt::SafeValues && self.is_safe() && matches!(self.command, Effect::Set { .. }) {
-            self.is_unverified = true;
-            self.progress.verify_until_ms = Some(now_ms + VERIFICATION_MS);
-        }
-    }
-
-    pub(super) fn on_confirmed(&mut self, is_repeatable: bool) {
-        self.progress.is_refreshing = false;
-        if matches!(self.phase, Phase::Sent | Phase::Failed) {
-            self.settle();
-        }
-        if !is_repeatable {
-            self.end_for_good();
-        }
-    }
-
-    /// A person has changed the value at the device while its command was pending.
-    pub(super) fn on_overridden(&mut self, now_ms: i64) {
-        self.progress.is_refreshing = false;
-        if self.phase == Phase::Sent {
-            self.settle();
-            self.on_contrary_report(false, now_ms);
-        }
-    }
-
-    pub(super) fn on_failed(&mut self, failure: &CommandFailure, was_accepted: bool, now_ms: i64) {
-        self.progress.is_refreshing = false;
-        if self.has_given_way() && !self.is_safe() {
-            return;
-        }
-        self.is_failing = true;
-        self.progress.reason = Some(failure.reason.clone());
-        // A restart switch never reports "on", and repeating it would restart the device again and again.
-        let may_be_action = !failure.needs_read_back && self.options().upkeep == Upkeep::default();
-        let has_acted = may_be_action && failure.was_received && self.progress.has_restarted_device;
-        let is_worth_repeating = self.is_safe() || (self.is_held() && !has_acted);
-        if !failure.is_repeatable {
-            return self.end_for_good();
-        }
-        if !is_worth_repeating {
-            return self.end();
-        }
-        // The backoff protects the device, so the attempts during its absence do not count.
-        if failure.was_received && !self.progress.was_received {
-            self.progress.failures = 0;
-        }
-        self.phase = Phase::Failed;
-        self.is_unstored = false;
-        self.progress.failures += 1;
-        self.progress.was_received = failure.was_received;
-        self.progress.was_accepted = was_accepted;
-        // No rule watches an orphan's device, so no report would come.
-        self.progress.needs_read_back = failure.needs_read_back && self.lifetime != Lifetime::Orphan;
-        self.plan_retry(now_ms);
-    }
-
-    /// The readings that would have ended the rule's state may wait at the site, so the device's return is no reason
-    /// to send the value again.
-    pub(super) fn on_link_lost(&mut self, failure: &CommandFailure, now_ms: i64) {
-        self.on_failed(failure, true, now_ms);
-        let rests_on_readings = self.lifetime == Lifetime::State && !self.is_safe();
-        if self.phase == Phase::Failed && rests_on_readings && !failure.needs_read_back {
-            self.phase = Phase::AwaitsReading;
-            self.progress.resend_ms = None;
-        }
-    }
-
-    /// A device that is online may send nothing for hours, so a value that must not lapse does not wait for it.
-    fn plan_retry(&mut self, now_ms: i64) {
-        let must_not_lapse = self.is_safe() || self.options().upkeep.interval_ms().is_some();
-        let is_urgent = self.is_safe() && self.progress.has_returned;
-        let delay_ms = if is_urgent { MIN_BACKOFF_MS } else { backoff_ms(self.progress.failures) };
-        let retry_ms = self.after_sending(delay_ms).max(now_ms + MIN_BACKOFF_MS);
-        self.progress.resend_ms = (must_not_lapse && !self.progress.needs_read_back).then_some(retry_ms);
-    }
-
     pub(super) fn after_sending(&self, delay_ms: i64) -> i64 {
         self.progress.sent_ms.map_or(i64::MIN, |sent_ms| sent_ms + delay_ms)
-    }
-
-    /// A user or an uplink has asked for `value`.
-    pub(super) fn on_manual_set(&mut self, value: &DeviceValue, now_ms: i64) {
-        self.progress.is_refreshing = false;
-        let is_same = self.matches(value);
-        let is_pending = self.phase == Phase::Sent && (self.is_safe() || self.is_held());
-        let awaits_renewal = self.phase == Phase::Failed && self.options().upkeep.lease_ms.is_some();
-        if is_same && (is_pending || awaits_renewal) {
-            // That command replaces the rule's or stops the device's timer, and the rule does not learn its result.
-            self.phase = Phase::Failed;
-            self.progress.was_received = true;
-            self.progress.failures = 0;
-            self.plan_retry(now_ms);
-        } else if is_same {
-            // That command has no lease, and may have stopped the device's timer.
-            self.progress.sent_ms = self.progress.sent_ms.filter(|_| self.options().upkeep.lease_ms.is_none());
-        } else if self.is_held() && self.options().upkeep.enforces {
-            self.make_due(now_ms + MIN_BACKOFF_MS);
-        } else {
-            self.is_taken_over |= self.is_held();
-            self.end();
-            self.is_failing = false;
-        }
     }
 
     /// Whether a manual change overrides this value. With `refresh` it does not: the device is expected to revert.
@@ -634,28 +426,5 @@ impl DesiredValue {
             self.orphaned_ms = Some(self.orphaned_ms.unwrap_or(self.requested_ms) + jump_ms);
         }
         self.requested_ms = (self.requested_ms + jump_ms.min(0)).min(now_ms);
-    }
-}
-
-/// Which settled values a start calls into question.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Doubt {
-    None,
-    /// The last commits may be missing, so safe values are compared with the next reports.
-    SafeValues,
-    /// A run on an unwritable disk may have left the safe states, so they are sent again. A recorded manual change stands.
-    UnrecordedRun,
-    /// The database is a copy, and anything may have been sent since it was made.
-    AnyValue,
-}
-
-impl From<PreviousRun> for Doubt {
-    fn from(previous_run: PreviousRun) -> Self {
-        match previous_run {
-            PreviousRun::Clean => Self::None,
-            PreviousRun::Unclean => Self::SafeValues,
-            PreviousRun::BeforeReboot => Self::UnrecordedRun,
-            PreviousRun::Copy | PreviousRun::Degraded => Self::AnyValue,
-        }
     }
 }

@@ -16,6 +16,9 @@ mod desired_value;
 mod released_format;
 mod replacement;
 mod reports;
+mod restarts;
+mod results;
+mod rule_changes;
 mod status;
 mod table;
 mod timers;
@@ -25,11 +28,11 @@ use std::sync::{Arc, Weak};
 
 use tidegate_plugin::DeviceValue;
 
-pub(crate) use self::desired_value::Doubt;
 use self::desired_value::Phase;
 pub(super) use self::desired_value::{DesiredValue, Lifetime};
 pub(super) use self::released_format::ReleasedCommand;
 pub(crate) use self::replacement::HardwareSwap;
+pub(crate) use self::restarts::Doubt;
 pub use self::status::DesiredStatus;
 use self::table::DesiredTable;
 use self::timers::Repetition;
