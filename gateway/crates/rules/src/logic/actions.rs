@@ -162,6 +162,7 @@ impl InstanceStep<'_> {
     /// Queues the actions with a delay, and returns the effects of the others.
     fn dispatch(&mut self, branch: Branch, mut actions: Vec<DelayedAction>) -> Vec<Effect> {
         self.apply_store_limit(&mut actions);
+        self.apply_minimum_time(&mut actions);
         let state = &mut self.instance.state;
         state.delayed.retain(|old| !actions.iter().any(|new| replaces(new, old)));
         state.delayed.retain(|old| old.branch == branch || !matches!(old.effect, Effect::Alarm { .. }));
@@ -240,12 +241,18 @@ impl InstanceStep<'_> {
         if admission == Admission::Closed {
             self.ask_again_later(effect);
         }
+        if admission == Admission::Accepted {
+            self.end_interruption(effect);
+        }
         matches!(admission, Admission::Accepted | Admission::Untracked)
     }
 
     pub(super) fn run_delayed(&mut self) {
         while self.is_due(self.instance.state.delayed.first().map(DelayedAction::due_ms)) {
             let mut action = self.instance.state.delayed.remove(0);
+            if self.withhold_restoration(&action.effect) {
+                continue;
+            }
             let is_late = self.is_late(action.due_ms());
             let is_optional = action.effect.is_command() && !action.is_safe() && !self.rule.trigger.has_state();
             if is_optional && is_late {

@@ -277,11 +277,7 @@ impl<E: Evaluator> EventBatch<'_, E> {
             Event::ManualSet(command) => self.engine.announce_manual_set(command),
             Event::Run { rule, devices } => self.run_by_hand(rule, devices).await,
             Event::TargetsClosing(targets) => self.engine.secure_targets(targets),
-            Event::TargetsReopened => {
-                for key in self.engine.secured_instances() {
-                    self.evaluate(&key, Stimulus::Timer).await;
-                }
-            }
+            Event::TargetsReopened => self.restore_secured().await,
             Event::AlarmCleared(alarm) => self.engine.plan_alarm_return(alarm),
             Event::Acknowledged { rule, instance } => {
                 let key = InstanceKey { rule: rule.clone(), instance: instance.clone() };
@@ -351,6 +347,21 @@ impl<E: Evaluator> EventBatch<'_, E> {
             if is_last {
                 break;
             }
+        }
+    }
+
+    async fn restore_secured(&mut self) {
+        for key in self.engine.secured_instances() {
+            self.evaluate(&key, Stimulus::Timer).await;
+        }
+        // These have had no live reading since a restart or an edit.
+        for key in self.engine.secured_instances() {
+            let running = &self.engine.rules[&key.rule];
+            let row = self.engine.environment.row(&running.rule, &running.instances[&key.instance]);
+            let results = self.cache.get(&running.rule, &row, self.evaluator).await;
+            self.engine.step(&key, results, |step| {
+                step.restore_interrupted();
+            });
         }
     }
 

@@ -220,6 +220,11 @@ impl Effect {
         self.value().is_some_and(|value| is_off(&value))
     }
 
+    /// Whether it is a command that is neither safe nor "off".
+    pub(super) fn is_running(&self) -> bool {
+        self.is_command() && !self.options().is_safe && !self.switches_off()
+    }
+
     pub(super) fn has_same_value(&self, other: &Self) -> bool {
         let values = self.value().zip(other.value_in_unit_of(self));
         self.has_same_target(other) && values.is_some_and(|(own, other)| own.matches(&other))

@@ -30,6 +30,7 @@ mod quality;
 mod reassertion;
 mod reconciler;
 mod removal;
+mod restoration;
 #[cfg(test)]
 mod simulation;
 mod startup;

@@ -39,9 +39,20 @@ impl RuleEngine {
         self.desired_value(target).is_some_and(DesiredValue::is_unconfirmed)
     }
 
+    /// The topics with a safe publication that no subscriber has received yet.
+    pub(crate) fn unconfirmed_topics(&self) -> BTreeSet<String> {
+        let table = &self.environment.reconciler.table;
+        let values = table.owners().flat_map(|owner| table.of_owner(owner));
+        let topics = values.filter_map(|(target, desired)| match target {
+            Target::Topic(topic) if desired.is_unconfirmed() => Some(topic.clone()),
+            _ => None,
+        });
+        topics.collect()
+    }
+
     /// Whether the last value that a rule has asked for is neither safe nor "off".
     pub(crate) fn is_running(&self, target: &ValueRef) -> bool {
-        self.desired_value(target).is_some_and(|desired| is_running(&desired.command))
+        self.desired_value(target).is_some_and(|desired| desired.command.is_running())
     }
 
     fn desired_value(&self, target: &ValueRef) -> Option<&DesiredValue> {
@@ -77,6 +88,7 @@ impl InstanceStep<'_> {
     /// shows a problem while they cannot be set, and takes over once they can.
     fn secure_targets(&mut self, targets: &BTreeSet<ValueRef>) {
         let is_selected = |effect: &Effect| matches!(effect, Effect::Set { target, .. } if targets.contains(target));
+        let mut interruptions = self.plan_interruptions();
         let delayed = &mut self.instance.state.delayed;
         // Half of a sequence could start a pump against a closed valve.
         let cuts_sequence = delayed.iter().any(|action| action.ends_sequence && is_selected(&action.effect));
@@ -88,6 +100,11 @@ impl InstanceStep<'_> {
         let mut effects: Vec<_> = waiting.into_iter().filter_map(|action| self.perform(action)).collect();
         let offs = self.plan_offs(|desired| is_selected(&desired.command));
         effects.extend(offs.into_iter().filter_map(|off| self.perform(off)));
+        interruptions.retain(|it| effects.iter().any(|off| off.target() == Some(Target::Value(it.target.clone()))));
+        for interruption in interruptions {
+            self.environment.reconciler.forget_report(&interruption.target);
+            self.instance.state.interruptions.push(interruption);
+        }
         changed.extend(effects.iter().cloned());
         for effect in changed.iter().filter(|effect| is_selected(effect)) {
             self.ask_again_later(effect);
@@ -136,7 +153,7 @@ impl InstanceStep<'_> {
         let mut effects: Vec<_> = postponed.into_iter().filter_map(|action| self.perform(action)).collect();
         let rule = self.rule;
         let is_left = |desired: &DesiredValue| {
-            let loses_off = is_running(&desired.command)
+            let loses_off = desired.command.is_running()
                 && is_stateless_with_off_action(rule, &desired.command, &name)
                 && !is_stateless_with_off_action(edited, &desired.command, &name);
             loses_off
@@ -169,7 +186,7 @@ impl InstanceStep<'_> {
         let owned = self.environment.reconciler.table.of_owner(self.key).map(|(_, desired)| desired);
         let selected = owned.filter(|desired| select(desired)).map(|desired| desired.command.clone());
         let running: Vec<_> = selected
-            .filter(|command| is_running(command) && !is_safe_after_edit(command, self.rule, &self.instance.name))
+            .filter(|command| command.is_running() && !is_safe_after_edit(command, self.rule, &self.instance.name))
             .collect();
         let mut offs = self.plan_branch(Branch::Else, is_constant_off);
         offs.extend(self.plan_branch(Branch::Then, is_constant_off));
@@ -218,10 +235,6 @@ impl InstanceStep<'_> {
             (command, lifetime)
         });
     }
-}
-
-fn is_running(command: &Effect) -> bool {
-    !command.options().is_safe && !command.switches_off()
 }
 
 /// An "on" is as safe as the edited rule says. When a frost guard has become a thermostat, the rule's end must switch it

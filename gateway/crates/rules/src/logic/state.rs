@@ -52,6 +52,9 @@ pub(super) struct InstanceState {
     /// The targets that were switched off because commands would no longer reach them. The rule asks for them again.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) secured: Vec<ValueRef>,
+    /// The running targets that were switched off for that reason, until the rule next sets them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) interruptions: Vec<Interruption>,
     /// After a restore or a reboot, the targets may be in any state although the rule seems never to have fired.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) must_secure: bool,
@@ -98,6 +101,15 @@ pub(super) enum Urgency {
     AtThreshold,
     /// A value is too old or unavailable.
     Unknown,
+}
+
+/// A running target was switched off for a change of the set-up, while its rule stayed in its state.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Interruption {
+    pub(crate) target: ValueRef,
+    pub(crate) off_ms: i64,
+    /// False if a person had taken the target over, or the rule's decision waited for a live reading.
+    pub(crate) was_on: bool,
 }
 
 /// An action that a firing has decided on.
@@ -179,7 +191,9 @@ impl InstanceState {
             &mut self.repeated_ms,
             &mut self.overridden_ms,
         ];
-        own.into_iter().flatten().chain(self.delayed.iter_mut().map(|delayed| &mut delayed.decided_ms))
+        let decisions = self.delayed.iter_mut().map(|delayed| &mut delayed.decided_ms);
+        let interruptions = self.interruptions.iter_mut().map(|interruption| &mut interruption.off_ms);
+        own.into_iter().flatten().chain(decisions).chain(interruptions)
     }
 
     /// Forgets a change of `is_active` that has begun.

@@ -231,6 +231,11 @@ impl DesiredValue {
         self.options().is_safe
     }
 
+    /// Whether the device has the value or is getting it, as far as the gateway knows.
+    pub(in crate::logic) fn is_in_effect(&self) -> bool {
+        !matches!(self.phase, Phase::AwaitsReading | Phase::Ended) && !self.is_manually_changed
+    }
+
     pub(in crate::logic) fn is_pending(&self) -> bool {
         self.phase == Phase::Sent
     }

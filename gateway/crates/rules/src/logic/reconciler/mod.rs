@@ -402,6 +402,12 @@ impl Reconciler {
         });
     }
 
+    /// The device may never report the value that it is being sent. Its next report then shows no manual change, although
+    /// it differs from the last one.
+    pub(super) fn forget_report(&mut self, value: &ValueRef) {
+        self.update(&Target::Value(value.clone()), Cause::Removed, |desired| desired.progress.reported = None);
+    }
+
     /// Stops tracking a value, so that a manual change stands.
     pub(super) fn forget(&mut self, value: &ValueRef) {
         self.replace(&Target::Value(value.clone()), None, Cause::Replaced);

@@ -9,6 +9,7 @@ mod manual_runs;
 mod patterns;
 mod properties;
 mod restarts;
+mod restoration;
 mod site;
 mod switching_off;
 mod totals;
