@@ -80,6 +80,7 @@ async fn clients_can_ask_first() {
     for command in [["device", "delete", "heater"], ["input", "disable", "plugs"], ["input", "delete", "plugs"]] {
         assert_contains(&run(&gateway, &command).unwrap_err(), &[": heat", "add --yes"]);
     }
+    assert_contains(&run(&gateway, &["device", "delete", "heater"]).unwrap_err(), &["still reports, it appears again"]);
     run(&gateway, &["input", "update", "plugs", "--create-devices", "false"]).unwrap();
     run(&gateway, &["input", "disable", "sensors"]).unwrap();
     assert_eq!(gateway.get(HEATER).await.expect(200).json()["desired"]["power"]["value"], true);
@@ -138,7 +139,8 @@ async fn device_that_does_not_confirm_is_deleted_only_knowingly() {
     response.expect_error(409, "no device has confirmed switching heater/power");
     wait_for_json(&gateway, HEATER, "/desired/power", &json!({"value": true})).await;
 
-    run(&gateway, &["device", "delete", "heater", "--yes", "--ignore-unconfirmed"]).unwrap();
+    let printed = run(&gateway, &["device", "delete", "heater", "--yes", "--ignore-unconfirmed"]).unwrap();
+    assert_contains(&printed, &["deleted heater", "still reports, it appears again"]);
     gateway.get(HEATER).await.expect(404);
 }
 

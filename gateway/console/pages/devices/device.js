@@ -139,7 +139,7 @@ function deviceActions(page, device) {
     deleteButton({
       what: `the device ${deviceName(device)}`,
       consequence: "Its values, history and alarms are deleted, but its settings stay. " +
-        "An input can create it again at its next message.",
+        "An input can create it again at its next message, and its rules then switch it again.",
       target,
       checksRules: true,
       onDeleted: () => navigate("#/devices"),

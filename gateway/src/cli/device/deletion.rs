@@ -12,7 +12,11 @@ use super::manage::TargetArgs;
 use super::values::device_path;
 use crate::cli::client::{GatewayClient, decode};
 use crate::cli::rule_targets::RuleConsent;
-use crate::cli::terminal::print;
+use crate::cli::terminal::{eprint, print};
+
+const RETURN_NOTE: &str = "If the device still reports, it appears again with its settings, and its rules switch it \
+                           again. To prevent that, narrow its input's topic, or run 'tidegate input update NAME \
+                           --create-devices false'.";
 
 /// `tidegate device delete`
 #[derive(Args, Debug)]
@@ -32,13 +36,19 @@ pub(super) async fn delete(client: &GatewayClient, args: &DeleteArgs) -> anyhow:
     let path = device_path(&target.device);
     if !yes {
         let device: Device = decode(&client.get(&path).await?)?;
-        bail!("this would delete {} with its history and alarms{}; add --yes to confirm", device.id, rules_of(&device));
+        bail!(
+            "this would delete {} with its history and alarms{}; add --yes to confirm. {RETURN_NOTE}",
+            device.id,
+            rules_of(&device)
+        );
     }
     RuleConsent { yes: true, ignore_unconfirmed: *ignore_unconfirmed }.send(client, Method::DELETE, &path).await?;
     if target.json {
         return print(&[json!({"deleted": target.device})]);
     }
-    print(&[format!("deleted {}", target.device)])
+    print(&[format!("deleted {}", target.device)])?;
+    eprint(RETURN_NOTE);
+    Ok(())
 }
 
 fn rules_of(device: &Device) -> String {

@@ -48,7 +48,8 @@ enum DeviceCommand {
     /// Change the settings of a device or of one of its values; the device need not exist yet
     #[command(alias = "configure")]
     Update(UpdateArgs),
-    /// Delete a device with its data, after its rules have switched it off; its settings stay
+    /// Delete a device with its data, after its rules have switched it off; if it still reports, it appears again under
+    /// its settings and rules
     Delete(deletion::DeleteArgs),
     /// Register a device and give it its own user; waits until the device requests credentials
     Register(RegisterArgs),
