@@ -65,6 +65,8 @@ async fn what_cannot_be_repeated_or_would_fight_is_refused_and_doubtful_rules_ge
     let mut client = connect(&gateway, "devices").await;
     publish(&mut client, "up/heater", r#"{"t":20,"power":false,"gate":false}"#).await;
     wait_until_settable(&gateway, "heater", "power").await;
+    // A device can be set before its first reading is stored, and a rule for an unknown value gets a warning.
+    wait_for_json(&gateway, HEATER, "/values/t", &json!({})).await;
 
     // The input's new settings count, and a rule that was accepted once is only warned about.
     let timer = r#""OFF", timer.start.payload = "{value} {seconds}" }"#;
