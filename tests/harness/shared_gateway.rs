@@ -6,6 +6,7 @@ use std::cell::Cell;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread::JoinHandle;
 
 use parking_lot::Mutex;
 use serde_json::json;
@@ -22,6 +23,8 @@ const OPERATOR_PASSWORD: &str = "only for the harness";
 
 /// The tenants of tests that have ended. A destructor cannot wait for a request, so the next test removes them.
 static UNUSED_TENANTS: Mutex<Vec<&str>> = Mutex::new(Vec::new());
+/// The removals whose results no test has checked yet.
+static REMOVALS: Mutex<Vec<JoinHandle<()>>> = Mutex::new(Vec::new());
 
 thread_local! {
     static ADMIN: Cell<&'static str> = const { Cell::new(USER) };
@@ -59,8 +62,11 @@ pub(super) async fn lease_tenant() -> TenantLease {
 
     // Delete the tenants of finished tests, to stop their inputs and rules.
     let unused = std::mem::take(&mut *UNUSED_TENANTS.lock());
-    for tenant in unused {
-        gateway.delete(&format!("{TENANTS}/{tenant}")).user(USER, OPERATOR_PASSWORD).await.expect(204);
+    let started: Vec<_> = unused.into_iter().map(|tenant| start_removal(gateway, tenant)).collect();
+    let finished: Vec<_> = REMOVALS.lock().extract_if(.., |removal| removal.is_finished()).collect();
+    REMOVALS.lock().extend(started);
+    for removal in finished {
+        removal.join().expect("the tenant of an earlier test is removed");
     }
 
     // The name is as long as that of the default tenant, because it counts towards the size of messages.
@@ -69,6 +75,15 @@ pub(super) async fn lease_tenant() -> TenantLease {
     gateway.post(TENANTS, &request).user(USER, OPERATOR_PASSWORD).await.expect(201);
     ADMIN.set(format!("{tenant}/admin").leak());
     TenantLease { gateway }
+}
+
+/// A removal waits for devices that a rule has switched on and that are gone, so it must not hold up a test.
+fn start_removal(gateway: &Gateway, tenant: &str) -> JoinHandle<()> {
+    let request = gateway.delete(&format!("{TENANTS}/{tenant}?ignoreUnconfirmed=true")).user(USER, OPERATOR_PASSWORD);
+    std::thread::spawn(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(request.into_future()).expect(204);
+    })
 }
 
 /// Starts the shared gateway. Statics are never dropped, so a shell kills the gateway and deletes its directory when

@@ -19,6 +19,7 @@ mod plug_site;
 mod plugins;
 mod quality;
 mod random_week;
+mod removed_tenants;
 mod repetition;
 mod replacement;
 mod restarts;
@@ -26,6 +27,7 @@ mod safety_checks;
 mod scenes;
 mod trials;
 pub(crate) mod units;
+mod withdrawn_commands;
 
 use std::fs;
 use std::time::{Duration, Instant};

@@ -30,12 +30,17 @@ impl RuleConsent {
         }
     }
 
-    /// Sends a request without a body. It has no timeout, because the gateway waits for devices to confirm their last
-    /// commands.
+    /// Like [`send_and_wait`], with the query of [`RuleConsent::path`].
     pub(super) async fn send(&self, client: &GatewayClient, method: Method, path: &str) -> anyhow::Result<()> {
-        let response = client.open_download(method, &self.path(path), Bytes::new()).await;
-        response.map(drop).map_err(|error| ask_for_consent(error.into()))
+        send_and_wait(client, method, &self.path(path)).await
     }
+}
+
+/// Sends a request without a body. It has no timeout, because the gateway waits for devices to confirm their last
+/// commands.
+pub(super) async fn send_and_wait(client: &GatewayClient, method: Method, path: &str) -> anyhow::Result<()> {
+    let response = client.open_download(method, path, Bytes::new()).await;
+    response.map(drop).map_err(|error| ask_for_consent(error.into()))
 }
 
 /// Adds the way out to the gateway's question. Other errors stay as they are.

@@ -9,8 +9,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
+use hyper::Method;
 use serde_json::json;
-use tidegate_admin::api::tenants::{DEFAULT_ADMIN_NAME, NewTenant, TENANTS_PATH};
+use tidegate_admin::api::tenants::{DEFAULT_ADMIN_NAME, NewTenant, TENANTS_PATH, has_stored_rules};
 use tidegate_base::clock::Clock;
 use tidegate_base::config::Config;
 use tidegate_base::json;
@@ -29,6 +30,7 @@ use tidegate_store::{FILE_NAME, Statement, Store, Transaction, WriteEffect, has_
 
 use super::account_display::{TenantSummary, UserSummary, format_roles, print_tenants, print_users, role_names};
 use super::client::{ClientArgs, GATEWAY_HEADING, GatewayClient, decode, decode_all};
+use super::rule_targets::send_and_wait;
 use super::terminal::{eprint, print};
 
 /// Options that select either a running gateway or the data directory of a stopped one.
@@ -208,7 +210,7 @@ enum TenantCommand {
         #[arg(long, value_name = "NAME", default_value = DEFAULT_ADMIN_NAME)]
         admin: String,
     },
-    /// Delete a tenant with its users, inputs and subscriptions; the name cannot be reused
+    /// Delete a tenant with its users, inputs and subscriptions, after its rules have switched off; the name cannot be reused
     #[command(alias = "remove")]
     Delete {
         /// Tenant name
@@ -217,6 +219,9 @@ enum TenantCommand {
         /// Also delete the tenant's queues, pending messages and objects; works on an already deleted tenant too
         #[arg(long)]
         purge: bool,
+        /// Delete it even if a device does not confirm that the tenant's rules have switched it off
+        #[arg(long)]
+        ignore_unconfirmed: bool,
     },
 }
 
@@ -305,9 +310,11 @@ async fn run_tenant_via_rest(client: &GatewayClient, command: &TenantCommand) ->
             client.post(TENANTS_PATH, &body).await?;
             password.print_if_generated(&format!("{name}/{admin}"))
         }
-        TenantCommand::Delete { name, purge } => {
-            let purge = if *purge { "?purge=true" } else { "" };
-            Ok(client.delete(&format!("{TENANTS_PATH}/{}{purge}", encode_path_segment(name))).await?)
+        TenantCommand::Delete { name, purge, ignore_unconfirmed } => {
+            // An older gateway refuses an unknown parameter.
+            let ignore = if *ignore_unconfirmed { "&ignoreUnconfirmed=true" } else { "" };
+            let path = format!("{TENANTS_PATH}/{}?purge={purge}{ignore}", encode_path_segment(name));
+            send_and_wait(client, Method::DELETE, &path).await
         }
         TenantCommand::List { json } => {
             print_tenants(&decode_all(&client.get_all_pages(TENANTS_PATH, "tenants").await?)?, *json)
@@ -405,8 +412,14 @@ async fn prepare_tenant_change(directory: &OfflineStore, command: &TenantCommand
             let statements = tenants.add(&tenant, &account, now_ms).await?;
             Ok(PendingChange::with_password(statements, password, format!("{name}/{admin}")))
         }
-        TenantCommand::Delete { name, purge } => {
+        TenantCommand::Delete { name, purge, ignore_unconfirmed } => {
             let statements = tenants.remove(&name.as_str().into(), *purge, now_ms).await?;
+            if !ignore_unconfirmed && has_stored_rules(&directory.store, name).await? {
+                bail!(
+                    "the rules of {name} may have switched equipment on, which only a running gateway can switch off; \
+                     start the gateway and use --url, or add --ignore-unconfirmed"
+                );
+            }
             Ok(PendingChange { effect: WriteEffect::Frees, ..PendingChange::new(statements) })
         }
         TenantCommand::List { json } => {

@@ -248,6 +248,9 @@ pub trait ValueObserver: Send + Sync {
         policy: TargetLossPolicy,
     ) -> BoxFuture<'a, Result<FinishSecuring, ApiError>>;
 
+    /// Called after these devices have withdrawn commands. Their old routes take safe commands until `routes` is dropped.
+    fn on_commands_withdrawn(&self, tenant: &Tenant, devices: BTreeSet<u64>, routes: Box<dyn Send>);
+
     /// Called after a client has acknowledged an alarm of this type.
     fn on_alarm_acknowledged(&self, tenant: &Tenant, kind: &str);
 

@@ -27,8 +27,10 @@ use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
 use tidegate_server::http::request::{PathParams, json_limits, query, read_body};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
+use tidegate_store::{Store, StoreError};
 
 use crate::api::support::pagination::page_body;
+use crate::api::support::rule_targets::{IGNORE_UNCONFIRMED, ignore_unconfirmed_parameter, parse_loss_policy};
 use crate::cumulocity_api::users::store_account;
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
@@ -202,9 +204,11 @@ fn describe_delete() -> Operation {
     let removed = "The tenant's users, inputs, rules and subscriptions were deleted. Consumers that have a token can \
                    still receive their backlog, unless it is purged. The tenant name can never be reused.";
     Operation::new(TAG, "Remove a tenant")
+        .description("The tenant's rules first switch off what they have switched on.")
         .parameter(Parameter::flag("purge", purge))
+        .parameter(ignore_unconfirmed_parameter())
         .empty_response(204, removed)
-        .errors(&[404, 422, 507])
+        .errors(&[404, 409, 422, 507])
 }
 
 /// With `purge`, [`crate::jobs::tenant_cleanup`] deletes the topics and objects later.
@@ -216,7 +220,7 @@ async fn delete(
 ) -> Result<Response, ApiError> {
     require_tenant_manager(&caller)?;
     let query = query(&uri);
-    reject_unknown_parameters(&query, &["purge"])?;
+    reject_unknown_parameters(&query, &["purge", IGNORE_UNCONFIRMED])?;
     let purge = match parameter(&query, "purge").map(str::to_ascii_lowercase).as_deref() {
         None | Some("false") => false,
         Some("true") => true,
@@ -224,10 +228,22 @@ async fn delete(
         Some(_) => return Err(InvalidInput::new("purge", "must be true or false").into()),
     };
     let tenant = Tenant::from(name.as_str());
+    let policy = parse_loss_policy(&uri)?;
     let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
+    let removal = Box::pin(remove(&app, tenant.clone(), purge));
+    if tenant.as_str() == DEFAULT_TENANT {
+        // This is refused, so it must switch nothing off.
+        removal.await?;
+    } else {
+        app.rules.secure_removal(&tenant, policy, removal).await?;
+    }
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+async fn remove(app: &AdminState, tenant: Tenant, purge: bool) -> Result<(), ApiError> {
     let _guard = app.account_locks.lock(tenant.clone()).await;
     let subscription_guard = app.subscription_lock.lock().await;
-    let statements = tenant_table(&app).remove(&tenant, purge, app.clock.now_ms()).await?;
+    let statements = tenant_table(app).remove(&tenant, purge, app.clock.now_ms()).await?;
     let plugins = app.registry.list(&tenant).await?;
     app.writer.delete_rows(statements).await?;
     app.auth.remove_tenant(&tenant);
@@ -243,7 +259,7 @@ async fn delete(
     for route in app.routes.list(&tenant) {
         app.deactivate_subscription(&tenant, route.id);
     }
-    queues::remove_orphaned(&app).await;
+    queues::remove_orphaned(app).await;
     for (_, plugin, _) in app.plugins.quarantine().list(Some(&tenant)) {
         app.plugins.quarantine().lift(&tenant, &plugin);
     }
@@ -253,7 +269,13 @@ async fn delete(
     drop(subscription_guard);
     app.tables.remove_tenant(&tenant).await;
     released?;
-    Ok(StatusCode::NO_CONTENT.into_response())
+    Ok(())
+}
+
+/// For the data directory of a stopped gateway, where a removal cannot switch equipment off.
+pub async fn has_stored_rules(store: &Store, tenant: &str) -> Result<bool, StoreError> {
+    let query = sqlx::query_scalar("SELECT EXISTS(SELECT 1 FROM rule WHERE tenant = ?)");
+    Ok(query.bind(tenant).fetch_one(&store.readers).await?)
 }
 
 /// Only users of the default tenant may manage tenants.

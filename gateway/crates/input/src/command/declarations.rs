@@ -17,6 +17,7 @@ use tidegate_server::mqtt::topics::filters_overlap;
 use tokio::time::timeout;
 
 use super::served_devices::{MAX_TENANT_BYTES, ServedDevice, ServedDevices};
+use super::withdrawn::WithdrawnCommand;
 use crate::queue::InputQueue;
 use crate::spec::ActiveInput;
 
@@ -88,7 +89,9 @@ impl DeclarationRecorder<'_> {
         }
         let values = declared.and_then(|declared| declared.values.clone());
         let settables = values.as_deref().unwrap_or(self.active.decoder.default_settables());
-        if known.as_ref().is_some_and(|known| self.is_dropped_by_canary(id, known, settables)) {
+        let withdrawn = known.as_ref().map(|known| self.withdrawn_commands(id, known, settables)).unwrap_or_default();
+        // The current version still encodes the commands, so a canary must not take one from the rules that use it.
+        if self.active.canary.is_some() && !withdrawn.is_empty() {
             return;
         }
         let required = settables.iter().filter_map(|settable| settable.requires.clone());
@@ -103,6 +106,10 @@ impl DeclarationRecorder<'_> {
             has_values,
         };
         self.put(id, device);
+        // A driver cannot write a value that it has dropped.
+        if !self.active.spec.source.has_driver() {
+            self.queue.withdrawn.hand_to_rules(self.app, &self.queue.tenant, withdrawn);
+        }
     }
 
     fn is_current(&self, id: u64, known: &ServedDevice, declared: Option<&SettableDeclaration>) -> bool {
@@ -112,13 +119,14 @@ impl DeclarationRecorder<'_> {
         !known.is_outdated && declared.is_none_or(is_same) && is_still_named(self.app, self.queue, id, known)
     }
 
-    /// The current version still encodes the commands, so a canary must not take one from the rules that use it.
-    fn is_dropped_by_canary(&self, id: u64, known: &ServedDevice, settables: &[Settable]) -> bool {
+    /// The device's commands that are not among `settables`. Those of an earlier decoder were secured before its change.
+    fn withdrawn_commands(&self, id: u64, known: &Arc<ServedDevice>, settables: &[Settable]) -> Vec<WithdrawnCommand> {
+        if known.is_outdated || !is_still_named(self.app, self.queue, id, known) {
+            return Vec::new();
+        }
         let previous = known.values.as_deref().unwrap_or(self.active.decoder.default_settables());
-        self.active.canary.is_some()
-            && !known.is_outdated
-            && previous.iter().any(|old| settables.iter().all(|new| new.name != old.name))
-            && is_still_named(self.app, self.queue, id, known)
+        let dropped = previous.iter().filter(|old| settables.iter().all(|new| new.name != old.name)).cloned();
+        dropped.map(|settable| WithdrawnCommand { device: id, served: known.clone(), settable, topic: None }).collect()
     }
 
     fn put(&self, id: u64, device: ServedDevice) {

@@ -10,7 +10,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use tidegate_base::message::Tenant;
 use tidegate_broker::Outbound;
-use tidegate_plugin::{Confirmation, WaitingCommand};
+use tidegate_plugin::{Confirmation, DeviceValue, WaitingCommand};
 use tidegate_server::mqtt::transmission::Ticket;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -89,7 +89,10 @@ impl Commands {
         let Encoding::Done(CommandMessage::Mqtt(message)) = encoding else { return None };
         let discovery = input.queue.discovery.as_ref()?;
         let is_announced = discovery.grants_topic(&self.app, &command.tenant, device, &message.topic);
-        (!is_announced).then(|| CommandOutcome::failed("the device no longer announces its topic"))
+        // An "off" that is sent at most once does not count as safe.
+        let switches_off = command.body.value.as_ref().and_then(DeviceValue::as_on_off) == Some(false);
+        let is_last = (command.body.policy.is_safe || switches_off) && input.queue.withdrawn.has_topic(&message.topic);
+        (!is_announced && !is_last).then(|| CommandOutcome::failed("the device no longer announces its topic"))
     }
 }
 

@@ -47,6 +47,7 @@ mod startup;
 mod tests;
 mod units;
 mod values;
+pub(crate) mod withdrawn;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -29,6 +29,10 @@ pub enum RouteLoss {
     Devices(BTreeSet<u64>),
     /// These inputs are changed or deleted.
     Inputs(Vec<InputLoss>),
+    /// These devices have withdrawn commands. See `withdrawn.rs`.
+    Withdrawn(BTreeSet<u64>),
+    /// The tenant is removed.
+    Tenant,
 }
 
 /// Whether commands can reach a value after a change.
@@ -199,7 +203,8 @@ impl RouteLoss {
     /// Whether the change leaves all routes.
     pub fn is_empty(&self) -> bool {
         match self {
-            Self::Devices(devices) => devices.is_empty(),
+            Self::Devices(devices) | Self::Withdrawn(devices) => devices.is_empty(),
+            Self::Tenant => false,
             Self::Inputs(inputs) => inputs.is_empty(),
         }
     }
@@ -215,8 +220,14 @@ impl Inputs {
         name: &str,
     ) -> Result<RouteOutlook, StoreError> {
         let losses = match loss {
-            RouteLoss::Devices(devices) if !devices.contains(&device) => return Ok(RouteOutlook::Kept),
-            RouteLoss::Devices(_) => None,
+            RouteLoss::Devices(devices) | RouteLoss::Withdrawn(devices) if !devices.contains(&device) => {
+                return Ok(RouteOutlook::Kept);
+            }
+            RouteLoss::Withdrawn(_) => {
+                let is_lost = self.command_route(tenant, device, name).await?.is_some_and(|it| it.is_withdrawn());
+                return Ok(if is_lost { RouteOutlook::Lost } else { RouteOutlook::Kept });
+            }
+            RouteLoss::Devices(_) | RouteLoss::Tenant => None,
             RouteLoss::Inputs(losses) => Some(losses),
         };
         let routes = self.find_routes(tenant, device, Some(name)).await?;

@@ -11,7 +11,6 @@ use futures_util::future::BoxFuture;
 use tidegate_base::message::Tenant;
 use tidegate_broker::{Outbound, Transmission, check_ordinary_topic};
 use tidegate_core::current_values::value_names;
-use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_plugin::{DeviceValue, EncodeRequest, EncodedCommand, Settable, TimerRequest, WaitingCommand};
 use tidegate_server::mqtt::topics::filters_overlap;
 use tidegate_store::StoreError;
@@ -19,6 +18,7 @@ use tidegate_store::StoreError;
 use super::declarations::is_still_named;
 use super::link::site_queue::{SiteDevice, SiteQueue};
 use super::served_devices::ServedDevice;
+use super::withdrawn::WithdrawnCommand;
 use crate::handle::Input;
 use crate::registry::Inputs;
 
@@ -40,6 +40,8 @@ pub(super) enum RoutePath {
 pub(crate) struct InputPath {
     input: Arc<Input>,
     device: Arc<ServedDevice>,
+    /// See `withdrawn.rs`.
+    is_withdrawn: bool,
 }
 
 #[derive(Clone)]
@@ -58,8 +60,10 @@ impl CommandRoute {
         }
     }
 
+    /// Fails if only safe commands may take the route.
     pub(super) fn check_enabled(&self) -> Result<(), String> {
         match &self.path {
+            RoutePath::Input(path) if path.is_withdrawn => Err("the device no longer offers it".to_owned()),
             RoutePath::Input(path) => path.input.check_enabled(),
             RoutePath::Site(_) => Ok(()),
         }
@@ -71,6 +75,10 @@ impl CommandRoute {
             RoutePath::Input(path) => path.input.active().spec.source.has_driver(),
             RoutePath::Site(path) => path.has_driver,
         }
+    }
+
+    pub(super) fn is_withdrawn(&self) -> bool {
+        matches!(&self.path, RoutePath::Input(path) if path.is_withdrawn)
     }
 
     pub(super) fn leads_to_site(&self) -> bool {
@@ -121,6 +129,7 @@ impl Inputs {
     /// What a device can set, sorted by name.
     pub async fn settables(&self, tenant: &Tenant, device: u64) -> Result<Vec<CommandRoute>, StoreError> {
         let mut routes = self.find_routes(tenant, device, None).await?;
+        routes.retain(|route| !route.is_withdrawn());
         routes.dedup_by(|later, earlier| later.settable.name == earlier.settable.name);
         Ok(routes)
     }
@@ -149,7 +158,7 @@ impl Inputs {
     }
 
     /// If several inputs offer a value, the first route sends its commands: that of the oldest input. Those with
-    /// discovery come last.
+    /// discovery come later, and withdrawn routes last.
     pub(super) fn find_routes<'a>(
         &'a self,
         tenant: &'a Tenant,
@@ -186,17 +195,19 @@ impl Inputs {
                         }
                         self.served.record_value(input.queue.id, id, required);
                     }
-                    let path = RoutePath::Input(InputPath { input: input.clone(), device: device.clone() });
-                    routes.push(CommandRoute { settable: settable.clone(), path });
+                    let path = InputPath { input: input.clone(), device: device.clone(), is_withdrawn: false };
+                    routes.push(CommandRoute { settable: settable.clone(), path: RoutePath::Input(path) });
                 }
             }
-            for input in self.list(Some(tenant)) {
-                let announced = announced_routes(&input, id, name);
+            let inputs = self.list(Some(tenant));
+            for input in &inputs {
+                let announced = announced_routes(input, id, name);
                 if !announced.is_empty() {
                     input.wait_until_loaded().await?;
                 }
                 routes.extend(announced);
             }
+            routes.extend(inputs.iter().flat_map(|input| withdrawn_routes(input, id, name)));
             routes.sort_by(|left, right| left.settable.name.cmp(&right.settable.name));
             Ok(routes)
         })
@@ -260,26 +271,31 @@ fn announced_routes(input: &Arc<Input>, id: u64, wanted: Option<&str>) -> Vec<Co
             if wanted.is_some_and(|wanted| wanted != name) || check_topic(input, &command.topic).is_err() {
                 continue;
             }
-            let device = ServedDevice {
-                external_id: entry.external_id.clone().unwrap_or_default(),
-                external_id_type: SERIAL_TYPE.to_owned(),
-                context: Some(command.data.clone()),
-                ..ServedDevice::default()
-            };
+            let device = Arc::new(entry.served_device(command));
             let mut settable = Settable { name: name.to_owned(), ..command.settable.clone() };
             settable.has_timer &= command.timer_topics.iter().all(|topic| check_topic(input, topic).is_ok());
-            let path = RoutePath::Input(InputPath { input: input.clone(), device: Arc::new(device) });
+            let path = RoutePath::Input(InputPath { input: input.clone(), device, is_withdrawn: false });
             routes.push(CommandRoute { settable, path });
         }
     }
     routes
 }
 
+fn withdrawn_routes(input: &Arc<Input>, id: u64, wanted: Option<&str>) -> Vec<CommandRoute> {
+    let is_wanted = |it: &WithdrawnCommand| it.device == id && wanted.is_none_or(|wanted| wanted == it.settable.name);
+    let to_route = |WithdrawnCommand { served, settable, .. }| {
+        let path = InputPath { input: input.clone(), device: served, is_withdrawn: true };
+        CommandRoute { settable, path: RoutePath::Input(path) }
+    };
+    input.queue.withdrawn.find(is_wanted).into_iter().map(to_route).collect()
+}
+
 /// Rights were checked for the declared filters, so a device's name must not take a command elsewhere.
 fn check_topic(input: &Input, topic: &str) -> Result<(), String> {
     check_ordinary_topic(topic)?;
     let active = input.active();
-    if input.queue.discovery.as_ref().is_some_and(|discovery| discovery.has_command_topic(topic)) {
+    let is_announced = input.queue.discovery.as_ref().is_some_and(|discovery| discovery.has_command_topic(topic));
+    if is_announced || input.queue.withdrawn.has_topic(topic) {
         return active.spec.check_announced_topic(&input.context.app, &input.queue.tenant, topic);
     }
     // A wildcard does not match the topics with which a broker is controlled.

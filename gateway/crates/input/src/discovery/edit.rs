@@ -3,14 +3,14 @@
 //! Memory changes first, because each announcement is checked against the earlier ones. An edit that is dropped without
 //! a successful commit restores the catalog. Devices that it has created by then are found by their ids the next time.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use tidegate_core::App;
 use tidegate_core::devices::descriptions::{MAX_DESCRIBED_VALUES, forget_statement};
 use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_core::error::ApiError;
-use tidegate_plugin::AnnouncedEntity;
+use tidegate_plugin::{AnnouncedEntity, Confirmation, Settable};
 use tidegate_store::{Statement, StoreError};
 
 use super::authorization::{Objection, approved_wildcards, authorize, check_wildcards};
@@ -19,6 +19,7 @@ use super::command_topics::{Candidate, CommandTopics, active_claims};
 use super::devices::{DeviceChanges, unique_name};
 use super::entry::{CatalogEntry, CommandGrant, EntryState, Rank};
 use super::shared::Discovery;
+use crate::command::withdrawn::WithdrawnCommand;
 use crate::queue::InputQueue;
 use crate::worker::commit::BatchCommitter;
 use crate::worker::descriptions::describe;
@@ -48,6 +49,9 @@ pub(super) struct CatalogEdit<'a> {
     topics: CommandTopics<'a>,
     /// What each changed entry was before the edit.
     originals: BTreeMap<(EntryState, String), Option<Arc<CatalogEntry>>>,
+    /// The keys whose active entry an announcement may have replaced or removed. A loss of rights is not among them,
+    /// because no command at all may use the topic afterwards.
+    superseded: BTreeSet<String>,
 }
 
 impl<'a> CatalogEdit<'a> {
@@ -61,6 +65,7 @@ impl<'a> CatalogEdit<'a> {
             max_bytes: discovery.budget.max_bytes(queue.id, &queue.tenant),
             topics: CommandTopics::new(&context.app, &queue.tenant, discovery),
             originals: BTreeMap::new(),
+            superseded: BTreeSet::new(),
         }
     }
 
@@ -186,6 +191,7 @@ impl<'a> CatalogEdit<'a> {
     /// Activates an authorized or approved entry, unless it exceeds a limit or needs approval for its device.
     fn accept(&mut self, plan: &mut DevicePlan<'_>, mut entry: CatalogEntry, is_approved: bool) {
         self.remove(EntryState::Waiting, entry.key());
+        self.superseded.insert(entry.key().to_owned());
         if entry.announcement.is_removal() {
             return self.remove(EntryState::Active, entry.key());
         }
@@ -295,9 +301,30 @@ impl<'a> CatalogEdit<'a> {
             // A full store must not keep a loss of rights from taking effect.
             self.app.writer.commit_bookkeeping(statements).await?;
         }
+        self.queue.withdrawn.hand_to_rules(self.app, &self.queue.tenant, self.withdrawn_commands());
         self.originals.clear();
         self.discovery.budget.set(self.queue.id, &self.queue.tenant, self.discovery.catalog.read().bytes());
         Ok(self.outcome(activated))
+    }
+
+    /// The commands that were announced before the edit, and that their devices no longer have.
+    fn withdrawn_commands(&self) -> Vec<WithdrawnCommand> {
+        let mut withdrawn = Vec::new();
+        for key in &self.superseded {
+            let Some(Some(entry)) = self.originals.get(&(EntryState::Active, key.clone())) else { continue };
+            let Some((identity, device)) = entry.identity().zip(self.device_of(entry)) else { continue };
+            let remaining = self.discovery.catalog.read().of_device(EntryState::Active, identity);
+            let is_kept = |name: &str| remaining.iter().flat_map(|it| it.commands()).any(|(kept, _)| kept == name);
+            for (name, command) in entry.commands().filter(|(name, _)| !is_kept(name)) {
+                // The input no longer reads the state that would confirm the command.
+                let confirmation = Confirmation::Sending;
+                let settable =
+                    Settable { name: name.to_owned(), confirmation, has_timer: false, ..command.settable.clone() };
+                let served = Arc::new(entry.served_device(command));
+                withdrawn.push(WithdrawnCommand { device, served, settable, topic: Some(command.topic.clone()) });
+            }
+        }
+        withdrawn
     }
 
     fn outcome(&mut self, activated: Vec<Arc<CatalogEntry>>) -> EditOutcome {

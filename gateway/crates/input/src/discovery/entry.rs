@@ -5,8 +5,11 @@ use std::num::NonZeroU8;
 
 use serde::{Deserialize, Serialize};
 use tidegate_base::raw_message::RawMessage;
+use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_plugin::{AnnouncedCommand, AnnouncedEntity, Announcement, Binding, SettableKind, TopicBinding};
 use tidegate_server::mqtt::topics::filters_overlap;
+
+use crate::command::served_devices::ServedDevice;
 
 /// The memory of an entry's nodes in the catalog's maps.
 const NODE_BYTES: usize = 200;
@@ -191,6 +194,16 @@ impl CatalogEntry {
     pub(crate) fn commands(&self) -> impl Iterator<Item = (&str, &AnnouncedCommand)> {
         let entities = self.entities().filter(|_| !self.is_suspended());
         entities.filter_map(|(name, entity)| Some((name, entity.command.as_ref()?)))
+    }
+
+    /// The entry's device, as the encoder needs it for one of the entry's commands.
+    pub(crate) fn served_device(&self, command: &AnnouncedCommand) -> ServedDevice {
+        ServedDevice {
+            external_id: self.external_id.clone().unwrap_or_default(),
+            external_id_type: SERIAL_TYPE.to_owned(),
+            context: Some(command.data.clone()),
+            ..ServedDevice::default()
+        }
     }
 
     /// The topics that the gateway may send commands to.

@@ -43,6 +43,7 @@ use self::fair_share::{Amount, MessageSummary, Origin, source_hash};
 use self::held::HeldIndex;
 use self::rows::{InputRows, quota_size};
 use self::state::{FallbackTimer, QueueState, Storage, WaitingEntry, summarize};
+use super::command::withdrawn::WithdrawnCommands;
 use super::discovery::shared::Discovery;
 use super::driver::link::{DriverLink, DriverSetup};
 use super::spec::{ActiveInput, InputOnFault};
@@ -82,6 +83,7 @@ pub struct InputQueue {
     /// What the input's driver, if any, shares with commands and the API.
     pub driver: DriverLink,
     pub(crate) failed_polls: FailedPolls,
+    pub(crate) withdrawn: WithdrawnCommands,
     /// By the name of an offline hub, the type and value of an external id for each of its devices.
     pub(crate) hub_outages: Mutex<BTreeMap<String, Vec<(String, String)>>>,
     is_enabled: AtomicBool,
@@ -158,6 +160,7 @@ impl InputQueue {
             tenant,
             name,
             notices: InputNotices::default(),
+            withdrawn: WithdrawnCommands::default(),
             discovery,
             driver: DriverLink::default(),
             hub_outages: Mutex::default(),

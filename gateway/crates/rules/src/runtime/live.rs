@@ -226,14 +226,20 @@ impl LiveRules {
                 self.engine.insert_rule(rule.clone(), Vec::new(), now_ms);
                 inserted.push(rule);
             } else {
-                self.firings.extend(self.engine.remove_rule(name, now_ms));
-                self.evaluator.set_plugin(name, None);
+                self.end_rule(name);
             }
             if !after.definitions.contains_key(name) {
                 self.states.remove_firings(name);
             }
         }
         self.prepare(&inserted, outage).await
+    }
+
+    /// Stops a rule as its deletion does. The next step sends its last commands.
+    pub(super) fn end_rule(&mut self, name: &Name) {
+        let now_ms = self.sync_clock();
+        self.firings.extend(self.engine.remove_rule(name, now_ms));
+        self.evaluator.set_plugin(name, None);
     }
 
     pub(super) async fn add_reports(&mut self, reports: Vec<ValueReport>) -> Result<(), ApiError> {

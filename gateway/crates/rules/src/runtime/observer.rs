@@ -163,6 +163,10 @@ impl ValueObserver for Rules {
         })
     }
 
+    fn on_commands_withdrawn(&self, tenant: &Tenant, devices: BTreeSet<u64>, routes: Box<dyn Send>) {
+        self.secure_withdrawn(tenant, devices, routes);
+    }
+
     fn uses_address(&self, tenant: &Tenant, address: &str) -> bool {
         let uses =
             |watched: &WatchedValues| watched.of_every_device.is_some() || watched.by_external_id.contains_key(address);

@@ -38,7 +38,7 @@ pub struct Rules {
     tenants: RwLock<FastHashMap<Tenant, Arc<TenantRules>>>,
     started: Arc<SetOnce<()>>,
     stopping: CancellationToken,
-    tasks: TaskTracker,
+    pub(super) tasks: TaskTracker,
 }
 
 impl Rules {

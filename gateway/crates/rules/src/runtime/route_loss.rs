@@ -2,6 +2,7 @@
 //!
 //! A route outlives the last safe command that needs it: the change is made only once the devices have confirmed those
 //! commands. Otherwise it is refused, and the rules go on as before. [`TargetLossPolicy`] has the exceptions.
+//! A device that withdraws a command cannot be refused, so its input keeps the old route open instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use hyper::StatusCode;
 use tidegate_base::message::Tenant;
+use tidegate_base::process::supervisor::supervised;
 use tidegate_base::text::shorten;
 use tidegate_core::devices::address::candidates;
 use tidegate_core::error::ApiError;
@@ -19,10 +21,11 @@ use tidegate_input::command::{ClosedTargets, CommandTarget, RouteLoss, RouteOutl
 use tidegate_server::http::problem::Problem;
 use tokio::time::{Instant, sleep};
 
+use super::live::LiveRules;
 use super::registry::Rules;
 use super::tenant::{Notification, TenantRules, own_request};
 use crate::logic::{Event, RuleEngine};
-use crate::spec::{Name, ValueRef};
+use crate::spec::{ActionKind, Name, Rule, ValueRef};
 
 /// How long a request waits for the devices.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -66,8 +69,7 @@ impl SecuredTargets {
         let targets = lost.values().map(|lost| lost.target.clone()).collect();
         self.rules = Some(rules.clone());
         self.closed.push((values.clone(), rules.context.commands.close_targets(rules.tenant(), targets)));
-        rules.secure(values).await?;
-        rules.settle().await;
+        rules.commit_step(|live| live.events.push(Event::TargetsClosing(values))).await?;
         // A setpoint has no "off", and stays.
         rules.inspect(|engine| lost.retain(|value, _| !engine.is_running(value))).await?;
         rules.retain_unconfirmed(&mut lost).await?;
@@ -133,6 +135,60 @@ impl Rules {
             Ok(secured)
         })
     }
+
+    /// Sends the commands that deleting all of a tenant's rules would send, waits for them like
+    /// [`Rules::secure_before`], and then runs `removal`.
+    pub fn secure_removal<'a>(
+        &'a self,
+        tenant: &'a Tenant,
+        policy: TargetLossPolicy,
+        removal: BoxFuture<'a, Result<(), ApiError>>,
+    ) -> BoxFuture<'a, Result<(), ApiError>> {
+        Box::pin(async move {
+            let Some(rules) = self.of_tenant(tenant) else { return removal.await };
+            let _edit_guard = rules.edit_lock.lock().await;
+            let secured = self.secure_before(tenant, &RouteLoss::Tenant, policy).await?;
+            // A rule cannot restore a publication, so these rules end only once the devices have confirmed.
+            let set = rules.committed();
+            let publishers: Vec<_> = set.active().filter(|rule| publishes(rule)).map(|rule| &rule.name).collect();
+            let mut result = rules.end_publishers(&publishers, policy).await;
+            if result.is_ok() {
+                result = removal.await;
+            }
+            if result.is_ok() {
+                secured.finish();
+            } else if !publishers.is_empty() {
+                // The next step loads the rules again, and those that have ended start afresh.
+                rules.steps.lock().await.live = None;
+            }
+            result
+        })
+    }
+
+    /// Switches off the targets that these devices have withdrawn, and then drops their old `routes`.
+    pub(super) fn secure_withdrawn(&self, tenant: &Tenant, devices: BTreeSet<u64>, routes: Box<dyn Send>) {
+        let Some(rules) = self.of_tenant(tenant) else { return };
+        self.tasks.spawn(supervised("withdrawn commands", async move {
+            // Dropping it makes the rules ask again, so they show a problem until the command is back.
+            let mut secured = SecuredTargets::default();
+            let securing = async {
+                let lost = rules.lost_targets(&RouteLoss::Withdrawn(devices)).await?;
+                if lost.is_empty() {
+                    return Ok(());
+                }
+                let awaited = secured.switch_off(&rules, lost).await?;
+                rules.await_confirmation(awaited, TargetLossPolicy::IgnoreUnconfirmed, UNATTENDED_TIMEOUT).await
+            };
+            if let Err(error) = securing.await {
+                tracing::warn!(tenant = %rules.tenant(), %error, "a withdrawn command may have left equipment on");
+            }
+            drop(routes);
+        }));
+    }
+}
+
+fn publishes(rule: &Rule) -> bool {
+    rule.actions.iter().any(|action| matches!(action.kind, ActionKind::Publish { .. }))
 }
 
 impl LostTarget {
@@ -171,18 +227,56 @@ impl TenantRules {
         Ok(lost)
     }
 
-    async fn secure(&self, values: Arc<BTreeSet<ValueRef>>) -> Result<(), ApiError> {
+    /// Runs a step after `change`, and waits until its commands are released.
+    async fn commit_step(&self, change: impl FnOnce(&mut LiveRules)) -> Result<(), ApiError> {
         let mut steps = self.steps.clone().lock_owned().await;
         let mut live = self.begin_step(&mut steps).await?;
-        live.events.push(Event::TargetsClosing(values));
+        change(&mut live);
         let set = self.committed();
         let mut request = own_request();
         let mut reaction = self.finish_step(&mut steps, live, &set, Vec::new(), &mut request, Vec::new()).await?;
         if request.change.link.is_some() {
             reaction.order_guard = Some(Box::new(steps));
             store_reaction(&self.context.app, &self.caller, request, reaction).await?;
+        } else {
+            drop(steps);
         }
+        self.settle().await;
         Ok(())
+    }
+
+    /// Ends these rules in memory, and waits until subscribers have received all safe publications.
+    async fn end_publishers(&self, names: &[&Name], policy: TargetLossPolicy) -> Result<(), ApiError> {
+        self.commit_step(|live| {
+            for name in names {
+                live.end_rule(name);
+                self.context.commands.cancel_of_rule(self.tenant(), name);
+            }
+        })
+        .await?;
+        let deadline = Instant::now() + CONFIRMATION_TIMEOUT;
+        let mut topics = self.inspect(RuleEngine::unconfirmed_topics).await?;
+        while !topics.is_empty() && Instant::now() < deadline {
+            self.wait_for_next_poll().await?;
+            topics = self.inspect(RuleEngine::unconfirmed_topics).await?;
+        }
+        if topics.is_empty() {
+            return Ok(());
+        }
+        let topics = list(topics);
+        if policy != TargetLossPolicy::IgnoreUnconfirmed {
+            let message = format!(
+                "The equipment may still be on, because no subscriber has received the last message on {topics}."
+            );
+            return Err(ApiError::new(StatusCode::CONFLICT, TARGET_UNCONFIRMED, message));
+        }
+        tracing::warn!(tenant = %self.tenant(), topics, "no subscriber has received a safe publication");
+        Ok(())
+    }
+
+    async fn wait_for_next_poll(&self) -> Result<(), ApiError> {
+        let slept = self.stop.run_until_cancelled(sleep(POLL_INTERVAL)).await;
+        slept.ok_or_else(|| Problem::unavailable("The gateway is stopping.").into())
     }
 
     /// A periodic report can settle an "off" that has yet to follow an "on" to the device, so the outbox counts too.
@@ -202,9 +296,7 @@ impl TenantRules {
     ) -> Result<(), ApiError> {
         let deadline = Instant::now() + timeout;
         while !awaited.is_empty() && Instant::now() < deadline {
-            if self.stop.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_none() {
-                return Err(Problem::unavailable("The gateway is stopping.").into());
-            }
+            self.wait_for_next_poll().await?;
             self.retain_unconfirmed(&mut awaited).await?;
         }
         if awaited.is_empty() {
