@@ -105,6 +105,12 @@ async fn a_rule_for_a_new_device_keeps_the_unit_of_its_first_reading() {
     let expected = json!({"state": "inactive", "units": {"meter/p": "kW"}, "firings": []});
     assert_eq!(wait_for_rule(&gateway, "high", "", &expected).await["instances"][0]["values"]["p"], 4);
 
+    // A disabled rule has no state, and the current reading is in W.
+    run(&gateway, &["rule", "disable", "high"]).unwrap();
+    gateway.restart().await;
+    run(&gateway, &["rule", "enable", "high"]).unwrap();
+    assert_eq!(rule_status(&gateway, "high").await["units"], expected["units"]);
+
     // The export is no change here, and switches at the same power on a gateway whose first reading is in W.
     let exported = run(&gateway, &["export"]).unwrap();
     apply(&gateway, &exported, &[]).unwrap();

@@ -75,12 +75,16 @@ impl RuleSet {
         if let Err(error) = set.restore_settings(settings) {
             tracing::error!(%error, %tenant, "the stored site settings are unusable; rules use UTC until you set them");
         }
-        let query = sqlx::query_as::<_, (String, String)>("SELECT name, spec FROM rule WHERE tenant = ?");
+        let sql = "SELECT name, spec, first_units FROM rule WHERE tenant = ?";
+        let query = sqlx::query_as::<_, (String, String, String)>(sql);
         let mut rows = query.bind(tenant.as_str()).fetch(store);
-        while let Some((name, spec)) = rows.try_next().await? {
+        while let Some((name, spec, first_units)) = rows.try_next().await? {
             match serde_json::from_str::<RuleSpec>(&spec) {
                 Ok(spec) => {
                     let rule = Rule::new(&name, &spec).map(Arc::new).map_err(|error| error.to_string().into());
+                    if let (Ok(rule), Ok(units)) = (&rule, serde_json::from_str(&first_units)) {
+                        rule.restore_first_units(&units);
+                    }
                     set.definitions.insert(name.into(), Definition::new(spec, rule));
                 }
                 Err(error) => tracing::error!(%error, %tenant, name, "a stored rule is damaged; write it again"),
@@ -111,8 +115,11 @@ impl RuleSet {
             return Statement { sql: "DELETE FROM rule WHERE tenant = ? AND name = ?", values };
         };
         values.push(Value::Text(json(&*definition.spec)));
-        let sql = "INSERT INTO rule(tenant, name, spec) SELECT tenant, ?2, ?3 FROM rule_site WHERE tenant = ?1
-                   ON CONFLICT(tenant, name) DO UPDATE SET spec = ?3";
+        let first_units = definition.rule.as_ref().map(|rule| rule.first_units()).unwrap_or_default();
+        values.push(Value::Text(json(&first_units)));
+        let sql = "INSERT INTO rule(tenant, name, spec, first_units)
+                   SELECT tenant, ?2, ?3, ?4 FROM rule_site WHERE tenant = ?1
+                   ON CONFLICT(tenant, name) DO UPDATE SET spec = ?3, first_units = ?4";
         Statement { sql, values }
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! A rule is usually stored with the units that the pages show at that time. If a unit is not known yet, because the
 //! device has not appeared, it is *open*, and the rule keeps that of the first reading. The engine stores such a unit
-//! with the rule's state, so that a reading never edits a definition.
+//! with the rule's state, so that a reading never edits a definition. An edit also stores it beside the
+//! definition, because a disabled rule has no state.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
