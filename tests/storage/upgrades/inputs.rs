@@ -49,10 +49,8 @@ legacy = { topic = "legacy/+", decoder = { plugin = "json" } }
 async fn upgrade() -> Gateway {
     let mut gateway = Gateway::start().await;
     gateway.stop().await;
-    let query = sqlx::query_scalar("SELECT roles FROM user WHERE name = 'admin'");
-    let roles: String = query.fetch_one(&mut gateway.database().await).await.unwrap();
     let digest: String = digest(&SHA256, CODEC.as_bytes()).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-    let rows = ROWS.replace("ROLES", &roles).replace("DIGEST", &digest).replace("CODEC", &CODEC.replace('\'', "''"));
+    let rows = ROWS.replace("DIGEST", &digest).replace("CODEC", &CODEC.replace('\'', "''"));
     write_database(&gateway, 69, &rows).await;
     gateway.start_process().await;
     gateway

@@ -1,6 +1,7 @@
 //! Upgrading the databases of earlier releases.
 
 mod inputs;
+mod payload_units;
 mod queues;
 mod retention;
 mod rule_units;
@@ -138,12 +139,14 @@ pub(crate) async fn write_old_database(gateway: &Gateway, push_url: &str, format
     write_database(gateway, format, &rows).await;
 }
 
-/// Replaces the database of a stopped gateway. In `rows`, `HASH` stands for the hash of the administrator's password.
+/// Replaces the database of a stopped gateway. In `rows`, `HASH` stands for the hash of the administrator's password,
+/// and `'ROLES'` for the administrator's roles.
 pub(crate) async fn write_database(gateway: &Gateway, format: i64, rows: &str) {
     let mut database = gateway.database().await;
-    let hash: String =
-        sqlx::query_scalar("SELECT hash FROM user WHERE name = 'admin'").fetch_one(&mut database).await.unwrap();
+    let admin = sqlx::query_as("SELECT hash, roles FROM user WHERE name = 'admin'");
+    let (hash, roles): (String, String) = admin.fetch_one(&mut database).await.unwrap();
     database.close().await.unwrap();
+    let rows = rows.replace("'ROLES'", &format!("'{roles}'")).replace("HASH", &hash);
     let file = gateway.data_dir().join("tidegate.db");
     fs::remove_file(&file).unwrap();
     let options = SqliteConnectOptions::new().filename(file).create_if_missing(true);
@@ -152,7 +155,7 @@ pub(crate) async fn write_database(gateway: &Gateway, format: i64, rows: &str) {
     let mut all = migrations().await;
     all.migrations.to_mut().retain(|one| one.version <= format);
     all.run(&mut database).await.unwrap();
-    sqlx::raw_sql(AssertSqlSafe(rows.replace("HASH", &hash))).execute(&mut database).await.unwrap();
+    sqlx::raw_sql(AssertSqlSafe(rows)).execute(&mut database).await.unwrap();
     database.close().await.unwrap();
 }
 

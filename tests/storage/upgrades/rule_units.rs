@@ -65,10 +65,8 @@ async fn assert_switching_points(gateway: &Gateway) {
 #[tokio::test]
 async fn rules_on_converted_values_keep_their_switching_points() {
     let mut gateway = Gateway::start().await;
-    let roles = sqlx::query_scalar("SELECT roles FROM user WHERE name = 'admin'");
-    let roles: String = roles.fetch_one(&mut gateway.database().await).await.unwrap();
     gateway.stop().await;
-    write_database(&gateway, FORMAT, &ROWS.replace("ROLES", &roles)).await;
+    write_database(&gateway, FORMAT, ROWS).await;
     gateway.start_process().await;
     wait_for_rule(&gateway, "high", "/units", &json!({"meter/p": "W"})).await;
     assert_switching_points(&gateway).await;

@@ -37,11 +37,9 @@ async fn zone_of_history(gateway: &Gateway) -> Value {
 async fn upgrade_in_tokyo(clock: &StoppedClock, rule: &Value) -> Gateway {
     let mut gateway = clock.gateway().start().await;
     gateway.stop().await;
-    let roles: String =
-        sqlx::query_scalar("SELECT roles FROM user").fetch_one(&mut gateway.database().await).await.unwrap();
     let rows = format!(
         "INSERT OR REPLACE INTO tenant(name, created, rest) VALUES ('edge', 0, 1);
-         INSERT INTO user(tenant, name, hash, roles) VALUES ('edge', 'admin', 'HASH', '{roles}');
+         INSERT INTO user(tenant, name, hash, roles) VALUES ('edge', 'admin', 'HASH', 'ROLES');
          INSERT INTO rule_site(id, tenant, settings) VALUES (7, 'edge', '{{}}');
          INSERT INTO rule(tenant, name, spec) VALUES ('edge', 'light', '{rule}');"
     );

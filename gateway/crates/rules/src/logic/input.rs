@@ -136,6 +136,8 @@ pub(crate) struct Report {
     pub(crate) max_delay_ms: i64,
     /// By how much the device's clock seems to be ahead. `time_ms` is corrected for that.
     pub(crate) clock_error_ms: i64,
+    /// Whether the report is a stored one, and a reading has its unit only from the value's settings.
+    pub(crate) has_assumed_unit: bool,
     /// The reports of other devices that arrive with this one, as in a row of a trial's file. Sorted by device.
     pub(crate) simultaneous: Vec<Report>,
 }
@@ -169,6 +171,7 @@ impl Report {
             origin,
             max_delay_ms: 0,
             clock_error_ms: 0,
+            has_assumed_unit: false,
             simultaneous: Vec::new(),
         }
     }

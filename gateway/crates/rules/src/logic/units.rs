@@ -11,7 +11,7 @@ use tidegate_core::reported::OwnedReading;
 use tidegate_plugin::DeviceValue;
 
 use super::input::Report;
-use crate::spec::{Name, Rule, Trigger, ValueRef, convert};
+use crate::spec::{Name, Rule, Trigger, ValueRef, ValueUnit, convert};
 
 /// A rule shows only one problem, so it need not know of every device.
 const MAX_MISMATCHES: usize = 100;
@@ -52,12 +52,24 @@ impl UnitRecord {
     }
 }
 
+fn value_unit<'a>(rule: &'a Rule, report: &Report, reading: &OwnedReading) -> Option<&'a ValueUnit> {
+    let is_of_device = |value: &ValueRef| value.is_wildcard() || report.addresses().any(|own| *own == value.device);
+    rule.units.iter().find(|own| own.address.value == reading.name && is_of_device(&own.address))
+}
+
+/// An assumed unit of a stored reading must not become the first unit of a rule or a total. The decoder may read the true
+/// unit from the next payload, as it does after an upgrade, and converting from that would move the rule's thresholds.
+fn ignores_unit(rule: &Rule, report: &Report, reading: &OwnedReading) -> bool {
+    report.has_assumed_unit && value_unit(rule, report, reading).is_none_or(|own| rule.unit_of(&own.address).is_none())
+}
+
 /// How a reading becomes a number in the rule's unit, and that unit. `None` if it stays as it is.
 fn conversion<'a>(rule: &'a Rule, report: &Report, reading: &OwnedReading) -> Option<(Conversion, &'a Name)> {
     let (Some(DeviceValue::Number(_)), Some(reported)) = (&reading.value, &reading.unit) else { return None };
-    let is_of_device = |value: &ValueRef| value.is_wildcard() || report.addresses().any(|own| *own == value.device);
-    let own = rule.units.iter().find(|own| own.address.value == reading.name && is_of_device(&own.address))?;
-    let unit = own.for_reading(reported)?;
+    if ignores_unit(rule, report, reading) {
+        return None;
+    }
+    let unit = value_unit(rule, report, reading)?.for_reading(reported)?;
     match Conversion::between(reported, unit) {
         Conversion::Identity => None,
         // Any reading ends a silence.
@@ -67,10 +79,13 @@ fn conversion<'a>(rule: &'a Rule, report: &Report, reading: &OwnedReading) -> Op
 }
 
 impl Report {
-    /// The report as a rule sees it. It is copied only if a number changes.
+    /// The report as a rule sees it. It is copied only if a number or a unit changes.
     pub(super) fn in_units_of(&self, rule: &Rule) -> Cow<'_, Self> {
         let mut converted = Cow::Borrowed(self);
         for (index, reading) in self.readings.iter().enumerate() {
+            if ignores_unit(rule, self, reading) {
+                converted.to_mut().readings[index].unit = None;
+            }
             let Some((_, unit)) = conversion(rule, self, reading) else { continue };
             let value = reading.value.as_ref().and_then(|value| convert(value, reading.unit.as_deref(), Some(unit)));
             converted.to_mut().readings[index] =

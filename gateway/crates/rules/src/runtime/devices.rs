@@ -81,19 +81,28 @@ impl KnownDevices {
         origin: Freshness,
     ) -> sqlx::Result<Report> {
         let Addresses { usual, others, .. } = self.addresses(app, tenant, device).await?;
+        let mut has_assumed_unit = false;
         if let Some(settings) = app.device_settings.of_device(tenant, device) {
             for reading in &mut readings {
                 let declared = reading.unit.as_deref().unwrap_or_default();
                 let unit = settings.value(&reading.name).unit_of(declared);
                 if unit != declared {
                     reading.unit = Some(unit.into());
+                    has_assumed_unit |= origin == Freshness::Stored && reading.value.is_some();
                 }
             }
         }
         let max_delay_ms = if arrival.max_delay_ms == u32::MAX { i64::MAX } else { arrival.max_delay_ms.into() };
         let report = Report::new(usual.clone(), Vec::new(), time_for_rules(time_ms, &arrival), origin);
         let clock_error_ms = if let Timing::Corrected { ahead_ms } = arrival.timing { ahead_ms } else { 0 };
-        Ok(Report { other_addresses: others.clone(), readings, max_delay_ms, clock_error_ms, ..report })
+        Ok(Report {
+            other_addresses: others.clone(),
+            readings,
+            max_delay_ms,
+            clock_error_ms,
+            has_assumed_unit,
+            ..report
+        })
     }
 
     /// Whether this is still the usual address of a device.
