@@ -196,14 +196,17 @@ impl SourceClocks {
         let mut table = self.0.lock();
         let clock = table.by_device.get(&reading.device);
         let offset_ms = reading.offset_ms();
-        let ahead_ms = match clock.and_then(|clock| clock.error) {
+        let may_be_backlog = !reading.is_fresh() || clock.is_some_and(|clock| clock.is_catching_up);
+        // The known error cannot apply if it leaves the time impossible, as after the clock has started again.
+        let applies = |error: &ClockError| may_be_backlog || reading.time_ms - error.ahead_ms >= limits.otherwise_ms;
+        let ahead_ms = match clock.and_then(|clock| clock.error).filter(applies) {
             Some(ClockError { ahead_ms, .. })
                 if offset_ms <= ahead_ms + MAX_JITTER_MS
                     && reading.arrival.received_ms + ahead_ms < limits.with_known_error_ms =>
             {
                 ahead_ms.max(offset_ms)
             }
-            _ if !reading.is_fresh() || clock.is_some_and(|clock| clock.is_catching_up) => return None,
+            _ if may_be_backlog => return None,
             _ if reading.time_ms < limits.otherwise_ms => offset_ms,
             _ => return None,
         };
@@ -559,6 +562,14 @@ mod tests {
         let within_retention = Source::new();
         let offset = -YEAR - HOUR;
         assert_eq!([0, 60].map(|at| within_retention.store(at, &[offset])[0]), [offset, 0]);
+    }
+
+    #[test]
+    fn retention_deletes_no_reading_of_a_wrong_clock_that_starts_again() {
+        let source = Source::new();
+        for (at, offset) in [(0, -3 * YEAR), (60, -3 * YEAR), (120, -7 * YEAR), (180, -7 * YEAR), (240, -7 * YEAR)] {
+            assert_eq!(source.store(at, &[offset]), [0], "{at}");
+        }
     }
 
     #[test]
