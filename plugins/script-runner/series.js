@@ -35,6 +35,8 @@ const RESERVED_FRAGMENTS = new Set(["id", "self", "source", "type", "time", "cre
  * @typedef {object} Collected What one object of the data has given so far.
  * @property {unknown[]} scopes Where pointers are looked up.
  * @property {Measurement} measurement
+ * @property {Parameters<Measurement["add"]>[]} deferred Version 0.5 left out the texts that are now read by default. They
+ *   come last, so that they take no other's name.
  * @property {{type: string, text: string}[]} events
  * @property {import("./discrete.js").DiscreteValue[]} discrete
  * @property {import("./value-objects.js").ObjectUnit} [objectUnit] The nearest unit that the data has in another field,
@@ -111,9 +113,10 @@ export class SeriesMapping {
     // A bare number is named after the topic.
     const fields = isObject(part) ? part : { [this.root?.keys.at(-1) ?? nameOfTopic(message.topic)]: part };
     /** @type {Collected} */
-    const collected = { scopes, measurement: new Measurement(), events: [], discrete: [] };
+    const collected = { scopes, measurement: new Measurement(), deferred: [], events: [], discrete: [] };
     this.#visitFields(fields, "", "", "", 1, collected);
-    const { measurement, events, discrete } = collected;
+    const { measurement, deferred, events, discrete } = collected;
+    for (const series of deferred) measurement.add(...series);
     const hasObjects = measurement.size > 0 || events.length > 0;
     if (!hasObjects && discrete.length === 0) return [];
 
@@ -218,7 +221,7 @@ export class SeriesMapping {
     if (!rules.keeps(fragment, name)) return;
     if (pointers.length > 0 && pointers.some((pointer) => pointer.refersTo(collected.scopes, parent, key))) return;
     if (Number.isFinite(value) || typeof value === "bigint") {
-      this.#add(fragment, name, value, undefined, collected);
+      this.#add(fragment, name, { value }, collected);
     } else if (value === null || ["string", "boolean", "number"].includes(typeof value)) {
       this.#visitText(String(value), lastName, fragment, name, collected);
     }
@@ -227,15 +230,18 @@ export class SeriesMapping {
   /**
    * @param {string} fragment
    * @param {string} series
-   * @param {number | bigint} value
-   * @param {string | undefined} writtenUnit The unit in a text such as `21.5 °C`.
+   * @param {import("./values.js").Reading} reading Its unit is that in a text such as `21.5 °C`.
    * @param {Collected} collected
    */
-  #add(fragment, series, value, writtenUnit, { measurement, objectUnit }) {
+  #add(fragment, series, { value, unit: writtenUnit, isByDefault }, { measurement, deferred, objectUnit }) {
     const { rules } = this;
     const unit = rules.unit(fragment, series) ?? writtenUnit ?? objectUnit?.text;
     if (unit === undefined && objectUnit !== undefined) this.#reportLostUnit(selector(fragment, series), objectUnit);
-    measurement.add(...rules.rename(fragment, series), value, unit);
+    if (isByDefault) {
+      deferred.push([...rules.rename(fragment, series), value, unit]);
+    } else {
+      measurement.add(...rules.rename(fragment, series), value, unit);
+    }
   }
 
   /**
@@ -269,7 +275,7 @@ export class SeriesMapping {
     }
     const result = this.values.read(key, text.trim());
     if (typeof result === "object") {
-      this.#add(fragment, series, result.value, result.unit, collected);
+      this.#add(fragment, series, result, collected);
       return;
     }
     if ((result === "notFinite" || UNAVAILABLE.test(text.trim())) && canFail(key)) {

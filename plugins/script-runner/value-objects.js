@@ -5,9 +5,10 @@ import { encodeUtf8 } from "./encoding.js";
 import { fold } from "./notices.js";
 import { isObject } from "./results.js";
 import { MAX_UNIT_BYTES } from "./selectors.js";
-import { COMMON_UNITS, NO_READING, describesDevice, lastWord } from "./values.js";
+import { COMMON_UNITS, NO_READING, describesDevice, isDuration, lastWord } from "./values.js";
 
 const UNIT_KEYS = ["unit", "units"];
+const TIME_UNITS = ["ms", "s", "min", "h", "d"];
 const CONTROL = /\p{Cc}/u;
 
 /**
@@ -49,11 +50,17 @@ export function findUnitFields(object, keys) {
   for (const key of keys) {
     const text = object[key];
     if (typeof text !== "string" || !COMMON_UNITS.has(text) || !UNIT_KEYS.includes(lastWord(key))) continue;
-    const name = fold(key).slice(0, -lastWord(key).length);
-    const owners = keys.filter((other) => (name === "" ? !describesDevice(other) : fold(other) === name));
-    if (owners.length !== 1 || (name === "" && isObject(object[owners[0]]))) continue;
+    if (!key.toLowerCase().endsWith(lastWord(key))) continue;
+    const name = key.slice(0, -lastWord(key).length);
+    /** @param {string} other */
+    const isReading = (other) => !describesDevice(other) ||
+      (TIME_UNITS.includes(text) && typeof object[other] !== "object" && isDuration(other, String(object[other])));
+    const owners = keys.filter((other) => (name === "" ? isReading(other) : fold(other) === fold(name)));
+    if (name === "" && (owners.length !== 1 || isObject(object[owners[0]]))) continue;
     units ??= new Map();
-    units.set(owners[0], { text });
+    for (const owner of owners) {
+      if (!units.has(owner)) units.set(owner, { text });
+    }
   }
   return units;
 }

@@ -20,6 +20,8 @@ const CODES = new Set(
 const CODE = /^(?:0\d[\da-f]*|[\da-f]{13,}|[\da-f]*e[\da-f]*)$/i;
 /** A letter right after a whole number need not be a unit, as in `4K` or `12h`. */
 const WORD = /^\d+[a-z]$/i;
+/** A duration has fewer whole digits than a date such as `20260304`, or a Unix time. */
+const DURATION = /^\d{1,7}(?:[.,]|$)/;
 /** The list of plugins/readings/src/units.rs. */
 export const COMMON_UNITS = new Set(
   ("°C °F ºC ºF ℃ ℉ degC degF C F K % %RH ppm ppb µg/m³ μg/m³ ug/m3 lx lux dB dBm dBA rpm ° " +
@@ -51,7 +53,7 @@ export const LEFT_OUT = {
 };
 
 /** @typedef {keyof typeof LEFT_OUT} Reason */
-/** @typedef {{value: number | bigint, unit?: string}} Reading */
+/** @typedef {{value: number | bigint, unit?: string, isByDefault?: boolean}} Reading */
 
 /**
  * Reads text such as `+21.5`, `007`, `21,5`, `1 234.5` or `21.5 °C`.
@@ -117,6 +119,15 @@ export function describesDevice(key) {
 }
 
 /**
+ * Whether a field such as `cycle_time` or `uptime` has a duration, and not a point in time.
+ * @param {string} key
+ * @param {string} text
+ */
+export function isDuration(key, text) {
+  return ["time", "uptime"].includes(lastWord(key)) && key.toLowerCase() !== "time" && DURATION.test(text);
+}
+
+/**
  * Whether the lack of a value in the field `key` says that a reading has failed.
  * @param {string} key
  */
@@ -158,10 +169,12 @@ export class ValueReader {
     const number = parseNumber(text, this.separator);
     if (typeof number === "string" && number !== "ambiguous") return number;
     const word = lastWord(key);
-    const mayBePlain = this.numericStrings ?? !(CODE.test(text) || describesDevice(key) || CODES.has(word));
+    const mayBeCode = CODE.test(text) || (describesDevice(key) && !isDuration(key, text)) || CODES.has(word);
+    const mayBePlain = this.numericStrings ?? !mayBeCode;
     if (number === "ambiguous") return mayBePlain || this.numbersWithUnits ? number : "quoted";
-    if (number.unit === undefined) return mayBePlain ? number : "quoted";
+    if (number.unit === undefined) return mayBePlain ? { ...number, isByDefault: !this.numericStrings } : "quoted";
     const isClearUnit = COMMON_UNITS.has(number.unit) && !WORD.test(text) && !CODES.has(word);
-    return (this.numbersWithUnits ?? isClearUnit) && !IDENTIFIERS.has(word) ? number : "withUnit";
+    const mayHaveUnit = (this.numbersWithUnits ?? isClearUnit) && !IDENTIFIERS.has(word);
+    return mayHaveUnit ? { ...number, isByDefault: !this.numbersWithUnits } : "withUnit";
   }
 }

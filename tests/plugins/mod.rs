@@ -6,6 +6,7 @@ pub(crate) mod decoder_rollout;
 mod exact_results;
 mod explain;
 pub(crate) mod faults;
+mod filter_units;
 pub(crate) mod held_messages;
 mod hostile;
 mod javascript;

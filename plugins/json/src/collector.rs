@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use readings::discrete::{DiscreteValue, NamedValues};
 use readings::document::{Kind, Value};
 use readings::family::{Family, Layout, shelly_conditions, shelly_event};
-use readings::measurement::{Measurement, push_key, selector, series_name};
+use readings::measurement::{MAX_SERIES, Measurement, push_key, selector, series_name};
 use readings::no_value::{NamedNumber, is_marked_invalid, is_momentary};
 use readings::number;
 use readings::text::{boolean, is_no_reading};
@@ -29,11 +29,31 @@ pub(crate) struct Collected<'a> {
     pub(crate) discrete: NamedValues,
 }
 
+/// How a payload has written a number.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Spelling {
+    Json,
+    /// As a text that a setting reads.
+    Text,
+    /// As a text that is read by default.
+    TextByDefault,
+}
+
+/// A series that is added after the others.
+struct DeferredSeries {
+    fragment: String,
+    series: String,
+    number: String,
+    unit: Option<String>,
+}
+
 /// Walks one object of a payload.
 pub(crate) struct Collector<'a, 'b> {
     state: &'b mut MessageState<'a>,
     /// The values that name the device, the type and the time.
     skipped: &'b [Option<Value<'a>>],
+    /// The name for the field `value` of the outermost object.
+    outermost_name: &'b str,
     fragment: String,
     series: String,
     /// Whether the current value is not a reading in the protocol that the topic suggests.
@@ -42,6 +62,8 @@ pub(crate) struct Collector<'a, 'b> {
     is_marked_invalid: bool,
     /// The nearest unit that the payload has in another field, on the way to the current value.
     object_unit: Option<ObjectUnit<'a>>,
+    /// Version 0.5 left out the texts that are now read by default. They come last, so that they take no other's name.
+    deferred: Vec<DeferredSeries>,
     collected: Collected<'a>,
 }
 
@@ -50,17 +72,19 @@ impl<'a, 'b> Collector<'a, 'b> {
         Self {
             state,
             skipped,
+            outermost_name: "",
             fragment: String::with_capacity(USUAL_NAME_BYTES),
             series: String::with_capacity(USUAL_NAME_BYTES),
             is_suspect: false,
             is_marked_invalid: false,
             object_unit: None,
+            deferred: Vec::new(),
             collected: Collected::default(),
         }
     }
 
     /// `name` is the fragment if neither the topic's layout nor `root` has one.
-    pub(crate) fn collect(mut self, root: Value<'a>, name: &str) -> Result<Collected<'a>, String> {
+    pub(crate) fn collect(mut self, root: Value<'a>, name: &'b str) -> Result<Collected<'a>, String> {
         if let Some(Layout { fragment: Some(fragment), path, has_readings, .. }) = self.state.layout {
             push_key(fragment, &mut self.fragment);
             let mut last_key: &str = fragment;
@@ -72,9 +96,13 @@ impl<'a, 'b> Collector<'a, 'b> {
                 self.visit(last_key, root)?;
             }
         } else if root.kind() == Kind::Object {
+            self.outermost_name = name;
             self.visit_fields(None, root)?;
         } else {
             self.visit_fragment(name, root)?;
+        }
+        for DeferredSeries { fragment, series, number, unit } in &self.deferred {
+            self.collected.measurement.add((fragment, series), number, unit.as_deref(), &mut self.state.budget)?;
         }
         Ok(self.collected)
     }
@@ -100,6 +128,10 @@ impl<'a, 'b> Collector<'a, 'b> {
             let outer_unit = unit.map(|unit| self.object_unit.replace(unit));
             match object_key {
                 Some(object_key) if is_value && reads_value_objects => self.visit(object_key, field)?,
+                None if is_value && self.takes_outermost_name(object, field) => {
+                    self.state.has_unnamed_value = true;
+                    self.visit_fragment(self.outermost_name, field)?;
+                }
                 _ => self.visit_named(object_key.is_none(), &key, field)?,
             }
             if let Some(outer_unit) = outer_unit {
@@ -107,6 +139,13 @@ impl<'a, 'b> Collector<'a, 'b> {
             }
         }
         Ok(())
+    }
+
+    /// Whether the field `value` of the outermost object is named like a bare number. Another field may have that name.
+    fn takes_outermost_name(&self, object: Value<'a>, field: Value<'a>) -> bool {
+        self.state.decoder.names_outermost_value
+            && !matches!(field.kind(), Kind::Object | Kind::Array)
+            && object.field(self.outermost_name).is_none()
     }
 
     /// Visits a field whose key becomes the fragment, or else a part of the series.
@@ -200,7 +239,7 @@ impl<'a, 'b> Collector<'a, 'b> {
             return Ok(());
         }
         match value.kind() {
-            Kind::Number if number::is_finite(value.raw()) => self.add(key, value.raw(), None, self.is_marked_invalid),
+            Kind::Number if number::is_finite(value.raw()) => self.add(key, value.raw(), None, Spelling::Json),
             Kind::Number => self.leave_out(key, value, LeftOut::NotFinite),
             _ => self.visit_text(key, value),
         }
@@ -236,10 +275,18 @@ impl<'a, 'b> Collector<'a, 'b> {
         if value.kind() == Kind::String && decoder.values.ignores_string(key) {
             return Ok(());
         }
-        match decoder.values.read(key, &value.text(), value.kind() == Kind::String) {
+        let text = value.text();
+        let is_quoted = value.kind() == Kind::String;
+        match decoder.values.read(key, &text, is_quoted) {
             Ok(number) => {
                 self.state.budget.count_number()?;
-                self.add(key, &number.json, number.unit, false)
+                let is_by_default = decoder.values.is_read_by_default(&text, &number, is_quoted);
+                self.add(
+                    key,
+                    &number.json,
+                    number.unit,
+                    if is_by_default { Spelling::TextByDefault } else { Spelling::Text },
+                )
             }
             // Such as a cover that has stopped halfway.
             Err(LeftOut::Text) if decoder.family.is_some() && key == "state" => {
@@ -250,13 +297,7 @@ impl<'a, 'b> Collector<'a, 'b> {
         }
     }
 
-    fn add(
-        &mut self,
-        key: &str,
-        number: &str,
-        written_unit: Option<&str>,
-        is_marked_invalid: bool,
-    ) -> Result<(), String> {
+    fn add(&mut self, key: &str, number: &str, written_unit: Option<&str>, spelling: Spelling) -> Result<(), String> {
         let decoder = self.state.decoder;
         let (fragment, series) = names(&self.fragment, &self.series);
         if self.is_suspect
@@ -270,6 +311,7 @@ impl<'a, 'b> Collector<'a, 'b> {
         let unit = self.unit(key, written_unit.or(object_unit));
         // The last key does not always name the quantity, as in `ext_temperature/0`.
         let key = if key == "value" || key.starts_with(|char: char| char.is_ascii_digit()) { fragment } else { key };
+        let is_marked_invalid = self.is_marked_invalid && spelling == Spelling::Json;
         let named = NamedNumber { json: number, key, unit, family: decoder.family, is_marked_invalid };
         if let Some(fault) = named.fault().filter(|_| !decoder.keeps_error_codes) {
             let reason = || [&fault, ", or set `keepErrorCodes` to true"].concat();
@@ -280,7 +322,18 @@ impl<'a, 'b> Collector<'a, 'b> {
         if let Some(lost) = self.object_unit.as_ref().filter(|_| unit.is_none() && !self.is_suspect) {
             lost.report_lost(&selector(fragment, series), &mut self.state.notices);
         }
-        self.collected.measurement.add(decoder.rules.rename(fragment, series), number, unit, &mut self.state.budget)
+        let (fragment, series) = decoder.rules.rename(fragment, series);
+        // Beyond the limit, the message fails anyway.
+        if spelling == Spelling::TextByDefault && self.deferred.len() < MAX_SERIES {
+            self.deferred.push(DeferredSeries {
+                fragment: fragment.to_owned(),
+                series: series.to_owned(),
+                number: number.to_owned(),
+                unit: unit.map(str::to_owned),
+            });
+            return Ok(());
+        }
+        self.collected.measurement.add((fragment, series), number, unit, &mut self.state.budget)
     }
 
     fn unit<'u>(&self, key: &str, written: Option<&'u str>) -> Option<&'u str>

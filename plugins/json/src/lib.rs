@@ -65,6 +65,8 @@ pub struct Json {
     values: ValueReader,
     /// Whether `{"value":2.5,"unit":"kPa"}` is named after its object, and not `value_`.
     reads_value_objects: bool,
+    /// Whether the field `value` of the outermost object is named like a bare number.
+    names_outermost_value: bool,
     /// Whether numbers such as -127 °C are readings.
     keeps_error_codes: bool,
     commands: Commands,
@@ -98,6 +100,11 @@ impl Json {
         }
         let target = Target::parse(&settings, false)?;
         let commands = Commands::parse(&settings, family.is_some() && target.renames_device())?;
+        let rules = SeriesRules::parse(&settings)?;
+        let value_objects = settings.flag("valueObjects")?;
+        // Inputs of version 0.5 have `valueObjects`, and keep their names. Settings that refer to `value` must still match.
+        let refers_to_value = rules.watched.has_fragment("value") || commands.for_value(("value", "value")).is_some();
+        let names_outermost_value = value_objects.is_none() && family.is_none() && !refers_to_value;
         Ok(Self {
             family,
             target,
@@ -105,9 +112,10 @@ impl Json {
             time,
             expects_time,
             times: TimeReader::parse(&settings)?,
-            rules: SeriesRules::parse(&settings)?,
+            rules,
             values: ValueReader::parse(&settings, family.is_some())?,
-            reads_value_objects: settings.flag("valueObjects")?.unwrap_or(true),
+            reads_value_objects: value_objects.unwrap_or(true),
+            names_outermost_value,
             keeps_error_codes: settings.flag("keepErrorCodes")?.unwrap_or(false),
             commands,
         })

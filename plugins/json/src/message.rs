@@ -56,7 +56,7 @@ pub(crate) fn decode(decoder: &Json, message: &RawMessage<'_>) -> Result<Decoded
     // The text in commands and logs would create devices that do not exist.
     let skips_discrete = matches!(topic_kind, TopicKind::NoReadings) && is_by_wildcard();
     let max_values = if skips_discrete { 0 } else { MAX_VALUES };
-    let may_have_unit_fields = text.contains("nit");
+    let may_have_unit_fields = text.contains("nit") || text.contains("NIT");
     let mut state = MessageState {
         decoder,
         message,
@@ -64,6 +64,7 @@ pub(crate) fn decode(decoder: &Json, message: &RawMessage<'_>) -> Result<Decoded
         is_utf8,
         may_have_unit_fields,
         tasmota_units: if may_have_unit_fields { TasmotaUnits::read(document.root()) } else { TasmotaUnits::default() },
+        has_unnamed_value: false,
         clock: None,
         layout: layout.filter(|_| decoder.family.is_some()),
         guessed: family.zip(layout).filter(|_| decoder.family.is_none()),
@@ -130,6 +131,8 @@ pub(crate) struct MessageState<'a> {
     /// Spares most payloads the search for fields such as `tempUnit`.
     pub(crate) may_have_unit_fields: bool,
     pub(crate) tasmota_units: TasmotaUnits,
+    /// Whether the outermost object has a field `value` that is named like a bare number.
+    pub(crate) has_unnamed_value: bool,
     /// The clock of the times in an array of objects.
     clock: Option<DeviceClock>,
     /// The layout of the topic, if `family` is set.
@@ -293,7 +296,8 @@ impl<'a> MessageState<'a> {
     fn placeholders<'b>(&self, values: &'b [Option<Value<'a>>]) -> Placeholders<'b> {
         let Self { message, payload, .. } = *self;
         let first = if payload.kind() == Kind::Array { payload.children().next() } else { Some(payload) };
-        let has_names = self.decoder.root.is_some() || first.is_some_and(|first| first.kind() == Kind::Object);
+        let has_keys = first.is_some_and(|first| first.kind() == Kind::Object) && !self.has_unnamed_value;
+        let has_names = self.decoder.root.is_some() || has_keys;
         let value_name = if has_names { "" } else { name_of_topic(message.topic) };
         Placeholders { message, values, base_name: self.layout.map_or("", |layout| layout.device), value_name }
     }

@@ -6,10 +6,11 @@ use readings::document::{Kind, Value};
 use readings::text::{fold, is_one_of};
 use readings::units;
 
-use crate::values::{describes_device, last_word};
+use crate::values::{describes_device, is_duration, last_word};
 
 /// Each field of an object is compared with all of them.
 const MAX_UNIT_FIELDS: usize = 32;
+const TIME_UNITS: [&str; 5] = ["ms", "s", "min", "h", "d"];
 
 /// The units that an object gives to its fields, each with the key of that field.
 #[derive(Default)]
@@ -24,7 +25,7 @@ impl<'a> UnitFields<'a> {
         let with_owner = |(key, field): (Cow<'_, str>, Value<'a>)| {
             let unit = Some(field.text()).filter(|unit| units::is_common(unit))?;
             match key.strip_suffix(last_word(&key))? {
-                "" => Some((only_reading(object)?, unit)),
+                "" => Some((only_reading(object, &unit)?, unit)),
                 name => Some((name.to_owned().into(), unit)),
             }
         };
@@ -37,8 +38,12 @@ impl<'a> UnitFields<'a> {
 }
 
 /// Returns the key of the field that `unit` must mean, because the others are ids, times and the like.
-fn only_reading(object: Value<'_>) -> Option<Cow<'_, str>> {
-    let mut readings = object.fields().filter(|(key, _)| !describes_device(key));
+fn only_reading<'a>(object: Value<'a>, unit: &str) -> Option<Cow<'a, str>> {
+    let may_be_duration = TIME_UNITS.contains(&unit);
+    let is_reading = |(key, field): &(Cow<'_, str>, Value<'_>)| {
+        !describes_device(key) || (may_be_duration && is_duration(key, &field.text()))
+    };
+    let mut readings = object.fields().filter(is_reading);
     let (key, field) = readings.next()?;
     (field.kind() != Kind::Object && readings.next().is_none()).then_some(key)
 }

@@ -56,6 +56,14 @@ impl WatchedSelectors {
         self.0.push(Watched { setting, written: written.to_owned(), subject, name, hash });
     }
 
+    /// Whether a selector names this fragment, in any case.
+    pub(crate) fn has_fragment(&self, fragment: &str) -> bool {
+        self.0.iter().any(|watched| {
+            let (Name::Single(name) | Name::Pair(name, _)) = &watched.name;
+            name.eq_ignore_ascii_case(fragment)
+        })
+    }
+
     pub(crate) fn expectations(&self) -> impl Iterator<Item = Expectation> {
         self.0.iter().map(|Watched { setting, written, subject, .. }| Expectation {
             subject: subject.clone(),

@@ -66,6 +66,8 @@ const CODES: &[&str] = &[
 ];
 /// A longer run of digits in quotes is more likely an id or a time than a reading.
 const MAX_QUOTED_DIGITS: usize = 12;
+/// A duration has fewer whole digits than a date such as `20260304`, or a Unix time.
+const MAX_DURATION_DIGITS: usize = 7;
 
 /// Why a value does not become a series.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -161,6 +163,15 @@ impl ValueReader {
         self.read(key, text, is_quoted).is_ok() && (!is_by_default || boolean(text.trim_ascii()).is_some())
     }
 
+    /// Whether `number`, which [`Self::read`] has made of `text`, is read only because no setting says otherwise.
+    pub(crate) fn is_read_by_default(&self, text: &str, number: &Number<'_>, is_quoted: bool) -> bool {
+        if number.unit.is_some() {
+            return self.numbers_with_units.is_none();
+        }
+        let text = text.trim_ascii();
+        is_quoted && self.numeric_strings.is_none() && self.state(text).is_none() && boolean(text).is_none()
+    }
+
     fn state(&self, text: &str) -> Option<&str> {
         self.states.iter().find(|(state, _)| state.eq_ignore_ascii_case(text)).map(|(_, number)| number.as_str())
     }
@@ -229,8 +240,17 @@ fn may_be_code(key: &str, text: &str) -> bool {
     let is_long_or_hexadecimal = text.len() > MAX_QUOTED_DIGITS || text.contains(['e', 'E']);
     let has_only_digits = text.bytes().all(|byte| byte.is_ascii_hexdigit());
     (has_only_digits && (is_padded || is_long_or_hexadecimal))
-        || describes_device(key)
+        || (describes_device(key) && !is_duration(key, text))
         || is_one_of(last_word(key), CODES)
+}
+
+/// Whether a field such as `cycle_time` or `uptime` has a duration, and not a point in time.
+pub(crate) fn is_duration(key: &str, text: &str) -> bool {
+    let whole = text.split(['.', ',']).next().unwrap_or_default();
+    is_one_of(last_word(key), &["time", "uptime"])
+        && !key.eq_ignore_ascii_case("time")
+        && (1..=MAX_DURATION_DIGITS).contains(&whole.len())
+        && whole.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 /// Whether the end of a text is surely a unit. A letter right after a whole number need not be, as in `4K`.

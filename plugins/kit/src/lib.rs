@@ -1,9 +1,10 @@
-//! Code shared by the example plugins: settings parsing, exact numbers and per-source state.
+//! Code shared by the example plugins: settings parsing, exact numbers, units and per-source state.
 
 mod decimal;
 mod number;
 mod selector;
 mod state;
+mod unit;
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -12,6 +13,7 @@ pub use self::decimal::Decimal;
 pub use self::number::{Number, Reading};
 pub use self::selector::{MessageParts, Selector};
 pub use self::state::{StoredValue, update_state};
+pub use self::unit::{Convert, StateWithUnit, UnitConverter};
 
 /// Parses JSON settings.
 ///
@@ -119,6 +121,14 @@ impl Missing {
             Self::Pass => true,
             Self::PassAlarmsAndEvents => is_alarm(api) || api == Some("events"),
         }
+    }
+
+    /// Whether a message passes whose value cannot be converted.
+    ///
+    /// # Errors
+    /// Returns `reason` unless the user has chosen, because dropping such readings would hide a mistake.
+    pub fn passes_inconvertible(self, reason: String) -> Result<bool, String> {
+        if self == Self::PassAlarmsAndEvents { Err(reason) } else { Ok(self == Self::Pass) }
     }
 }
 

@@ -50,6 +50,8 @@ impl Neg for Number {
 pub struct Reading<'a> {
     /// The value as passed by the gateway.
     pub rounded: f64,
+    /// Empty if it has none.
+    pub unit: &'a str,
     /// Returns the JSON text of the object or array at a pointer in the message.
     pub fetch: &'a dyn Fn(&str) -> Option<String>,
 }
@@ -107,7 +109,7 @@ mod tests {
             fetched.set(true);
             (pointer == "/a").then(|| format!(r#"{{"b/c":0,"b/c":{value}}}"#))
         };
-        let reading = Reading { rounded: value.parse().unwrap(), fetch: &fetch };
+        let reading = Reading { rounded: value.parse().unwrap(), unit: "", fetch: &fetch };
         (reading.compare(&"/a/b~1c".to_owned().try_into().unwrap(), number(base), number(offset)), fetched.get())
     }
 

@@ -1,7 +1,7 @@
 //! The state that the gateway keeps for a source. It is JSON text, so that `tidegate plugin state` can show it.
 
 /// A value that a filter remembers about a source. Stored states must stay readable in later releases.
-pub trait StoredValue: Copy + PartialEq {
+pub trait StoredValue: Clone + PartialEq {
     /// Returns the value as JSON text.
     fn to_text(self) -> String;
 
@@ -32,10 +32,14 @@ pub fn update_state<T: StoredValue, R>(
     update: impl FnOnce(&mut Option<T>) -> R,
 ) -> R {
     let before = str::from_utf8(stored).ok().and_then(T::from_text);
-    let mut state = before;
+    let mut state = before.clone();
     let result = update(&mut state);
     if state != before {
-        store(state.map(T::to_text).unwrap_or_default().as_bytes());
+        let text = state.map(T::to_text).unwrap_or_default();
+        // A state without content is stored as nothing, like that of a new source.
+        if text.as_bytes() != stored {
+            store(text.as_bytes());
+        }
     }
     result
 }
@@ -45,7 +49,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
-    use crate::Number;
+    use crate::{Number, StateWithUnit};
 
     #[test]
     fn numbers_keep_all_digits() {
@@ -72,5 +76,7 @@ mod tests {
         assert_eq!(stored_after(b"", Some(true)), Some(b"true".to_vec()));
         assert_eq!(stored_after(b"true", Some(true)), None);
         assert_eq!(stored_after(b"true", None), Some(Vec::new()));
+        let add_empty = |state: &mut Option<StateWithUnit<bool>>| *state = Some(StateWithUnit::default());
+        update_state(b"", |_| panic!("an empty state was stored"), add_empty);
     }
 }

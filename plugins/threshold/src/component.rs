@@ -5,7 +5,7 @@ use std::cell::RefCell;
 
 use exports::tidegate::plugin::filtering::{BodyForm, Guest, Interest, Message, MetaFields, State, Value};
 use kit::Reading;
-use tidegate::plugin::{body_access, source_state};
+use tidegate::plugin::{body_access, source_state, units};
 
 use crate::Threshold;
 
@@ -19,11 +19,11 @@ struct Component;
 
 impl Guest for Component {
     fn configure(settings: String) -> Result<Interest, String> {
-        let filter = Threshold::parse(&settings)?;
+        let filter = Threshold::parse(&settings, units::convert)?;
         let interest = Interest {
             meta: MetaFields::API,
             body: BodyForm::None,
-            pointers: vec![filter.pointer().to_owned()],
+            pointers: filter.pointers().map(str::to_owned).collect(),
             state: State::None,
         };
         if filter.keeps_state() {
@@ -42,21 +42,22 @@ impl Guest for Component {
                     return Ok(true);
                 }
                 let fetch = |pointer: &str| fetch_json(index, pointer);
-                let value = number(message).map(|rounded| Reading { rounded, fetch: &fetch });
+                let value = number(message).map(|(rounded, unit)| Reading { rounded, unit, fetch: &fetch });
                 if !filter.keeps_state() {
-                    return Ok(filter.passes(&mut None, api, value));
+                    return filter.passes(&mut None, api, value);
                 }
-                Ok(kit::update_state(&source_state::get(), source_state::set, |state| filter.passes(state, api, value)))
+                kit::update_state(&source_state::get(), source_state::set, |state| filter.passes(state, api, value))
             };
             (0..).zip(&batch).map(passes).collect()
         })
     }
 }
 
-/// Returns the value at the configured pointer, if it is a number.
-fn number(message: &Message) -> Option<f64> {
+/// Returns the value at the configured pointer and its unit, if the value is a number.
+fn number(message: &Message) -> Option<(f64, &str)> {
     match message.values.as_deref() {
-        Some([Value::Number(number)]) => Some(*number),
+        Some([Value::Number(number), Value::Text(unit)]) => Some((*number, unit.as_str())),
+        Some([Value::Number(number), ..]) => Some((*number, "")),
         _ => None,
     }
 }

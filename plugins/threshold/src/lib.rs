@@ -7,7 +7,7 @@
 #[cfg(target_arch = "wasm32")]
 mod component;
 
-use kit::{Missing, Number, Pointer, Reading, ValuePointer};
+use kit::{Convert, Missing, Number, Pointer, Reading, StateWithUnit, UnitConverter, ValuePointer};
 use serde::Deserialize;
 
 #[derive(Debug, Deserialize)]
@@ -18,6 +18,7 @@ struct Settings {
     below: Option<f64>,
     #[serde(default)]
     hysteresis: f64,
+    unit: Option<String>,
     #[serde(default)]
     pass: Pass,
     #[serde(default)]
@@ -58,6 +59,7 @@ pub struct Threshold {
     settings: Settings,
     limit: Limit,
     hysteresis: Number,
+    units: UnitConverter,
 }
 
 impl Threshold {
@@ -66,12 +68,13 @@ impl Threshold {
     /// - `value`: the name of the value, or the JSON pointer to it.
     /// - Either `above` or `below`: the limit.
     /// - `hysteresis`: a number, 0 by default.
+    /// - `unit`: the unit of these numbers. By default, each source's first unit.
     /// - `pass`: `"beyond"` (default) or `"crossings"`.
     /// - `missing`: `"drop"` or `"pass"`. By default, only alarms and events pass.
     ///
     /// # Errors
     /// Returns a message for the user if the settings are invalid.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str, convert: Convert) -> Result<Self, String> {
         let settings: Settings = kit::settings(text)?;
         let limit = match (settings.above, settings.below) {
             (Some(limit), None) => Limit::Above(Number::in_field(limit, text, "above")),
@@ -83,32 +86,51 @@ impl Threshold {
             return Err("`hysteresis` must not be negative".to_owned());
         }
         let hysteresis = Number::in_field(settings.hysteresis, text, "hysteresis");
-        Ok(Self { settings, limit, hysteresis })
+        let units = UnitConverter::new(&settings.value, settings.unit.clone(), convert)?;
+        Ok(Self { settings, limit, hysteresis, units })
     }
 
-    /// The JSON pointer to the value in the message body.
-    #[must_use]
-    pub fn pointer(&self) -> &str {
-        self.settings.value.0.as_str()
+    /// The JSON pointers to the value in the message body and, if it can have one, to its unit.
+    pub fn pointers(&self) -> impl Iterator<Item = &str> {
+        [self.settings.value.0.as_str()].into_iter().chain(self.units.pointer())
     }
 
     /// Whether a verdict can depend on the source's earlier messages.
     #[must_use]
     pub fn keeps_state(&self) -> bool {
+        self.remembers_side() || self.units.uses_first_unit()
+    }
+
+    fn remembers_side(&self) -> bool {
         matches!(self.settings.pass, Pass::Crossings) || self.hysteresis != Number::ZERO
     }
 
-    /// Returns whether the message passes, and updates `side`, which says whether its source is beyond the limit.
-    pub fn passes(&self, side: &mut Option<bool>, api: Option<&str>, value: Option<Reading<'_>>) -> bool {
+    /// Returns whether the message passes, and updates `state`, which says whether its source is beyond the limit.
+    ///
+    /// # Errors
+    /// If the value cannot be converted, and `missing` is not set.
+    pub fn passes(
+        &self,
+        state: &mut Option<StateWithUnit<bool>>,
+        api: Option<&str>,
+        value: Option<Reading<'_>>,
+    ) -> Result<bool, String> {
         let Some(value) = value else {
-            return self.settings.missing.passes(api);
+            return Ok(self.settings.missing.passes(api));
         };
-        let previous = *side;
+        let state = state.get_or_insert_default();
+        let value = match self.units.convert(value, &mut state.unit) {
+            Ok(value) => value,
+            Err(reason) => return self.settings.missing.passes_inconvertible(reason),
+        };
+        let previous = state.value;
         let current = self.limit.is_beyond(value, &self.settings.value.0, previous == Some(true), self.hysteresis);
-        *side = Some(current);
-        match self.settings.pass {
+        if self.remembers_side() {
+            state.value = Some(current);
+        }
+        Ok(match self.settings.pass {
             Pass::Beyond => current,
             Pass::Crossings => previous != Some(current),
-        }
+        })
     }
 }

@@ -7,7 +7,7 @@
 mod component;
 mod find;
 
-use kit::{Decimal, Pointer, ValuePointer};
+use kit::{Convert, Decimal, Pointer, ValuePointer};
 use readings::units;
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -16,9 +16,6 @@ use serde_json::value::RawValue;
 pub const MAX_DECIMALS: usize = 15;
 /// A written factor may be rounded, as 0.5556 is. Results that differ by less than this share count as equal.
 const TOLERANCE: f64 = 1e-3;
-
-/// The gateway's function that converts a number from the first unit to the second, if that is possible.
-pub type Convert = fn(f64, &str, &str) -> Option<f64>;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a JSON object")]

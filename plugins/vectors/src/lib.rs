@@ -33,7 +33,8 @@ pub struct Message {
     pub time: Option<String>,
     #[serde(default)]
     body: Value,
-    passes: bool,
+    passes: Option<bool>,
+    error: Option<String>,
 }
 
 impl Message {
@@ -41,6 +42,12 @@ impl Message {
     #[must_use]
     pub fn number(&self, pointer: &str) -> Option<f64> {
         self.body.pointer(pointer)?.as_f64()
+    }
+
+    /// Returns the string at `pointer`.
+    #[must_use]
+    pub fn text(&self, pointer: &str) -> Option<&str> {
+        self.body.pointer(pointer)?.as_str()
     }
 
     /// Returns the JSON text at `pointer`.
@@ -74,6 +81,7 @@ pub fn convert_unit(number: f64, unit: &str, target: &str) -> Option<f64> {
         _ if unit == target => Some(number),
         ("°C" | "C", "°F") => Some(number * 1.8 + 32.0),
         ("°F", "°C") => Some((number - 32.0) / 1.8),
+        ("C", "°C") => Some(number),
         ("W", "kW") => Some(number / 1000.0),
         ("kW", "W") | ("MW", "kW") => Some(number * 1000.0),
         _ => None,
@@ -199,10 +207,23 @@ pub fn filter<F, S>(
     parse: impl Fn(&str) -> Result<F, String>,
     passes: impl Fn(&F, &mut Option<S>, &Message) -> bool,
 ) {
+    fallible_filter(name, parse, |filter, state, message| Ok(passes(filter, state, message)));
+}
+
+/// Like [`filter`], for a filter that can fail on a message.
+///
+/// # Panics
+/// Panics if a case fails.
+pub fn fallible_filter<F, S>(
+    name: &str,
+    parse: impl Fn(&str) -> Result<F, String>,
+    passes: impl Fn(&F, &mut Option<S>, &Message) -> Result<bool, String>,
+) {
     let parse = |settings: &str| Ok((parse(settings)?, BTreeMap::new()));
     run_cases(name, parse, |case, (filter, states), message: &Message| {
         let state = states.entry(message.source.clone()).or_default();
-        assert_eq!(passes(filter, state, message), message.passes, "{case}: {message:?}");
+        let expected = message.passes.ok_or_else(|| message.error.clone().unwrap());
+        assert_eq!(passes(filter, state, message), expected, "{case}: {message:?}");
     });
 }
 

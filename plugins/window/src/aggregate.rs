@@ -94,12 +94,15 @@ impl<'a> OpenWindow<'a> {
     }
 
     /// Converts the readings to the units that their series have had so far. Returns false, and changes nothing, if
-    /// that is impossible for one of them.
+    /// that is impossible for one of them. A missing unit stands for any unit, as it does for the gateway's readers.
     pub(crate) fn convert(&self, readings: &mut [Series<'a>], host: Host) -> bool {
         let mut converted = Vec::new();
         for (index, reading) in readings.iter().enumerate() {
             let unit = self.search(reading).ok().map(|position| &self.series[position].unit);
             let Some(unit) = unit.filter(|unit| **unit != reading.unit) else { continue };
+            if unit.is_empty() || reading.unit.is_empty() {
+                continue;
+            }
             let Some(value) = (host.convert)(reading.sum, &reading.unit, unit) else { return false };
             converted
                 .push((index, Series::reading(reading.fragment.clone(), reading.name.clone(), unit.clone(), value)));
@@ -113,7 +116,13 @@ impl<'a> OpenWindow<'a> {
     pub(crate) fn add(&mut self, readings: Vec<Series<'a>>) {
         for reading in readings {
             match self.search(&reading) {
-                Ok(index) => self.series[index].add(reading.sum),
+                Ok(index) => {
+                    let series = &mut self.series[index];
+                    series.add(reading.sum);
+                    if series.unit.is_empty() {
+                        series.unit = reading.unit;
+                    }
+                }
                 Err(index) => self.series.insert(index, reading),
             }
         }

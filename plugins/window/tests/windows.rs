@@ -242,6 +242,17 @@ fn readings_are_converted_to_the_first_unit_of_their_window() {
 }
 
 #[test]
+fn a_reading_without_a_unit_splits_no_window() {
+    let mut source = Source::new("{}");
+    for (value, unit) in [(2, None), (4, Some("kW")), (5, None), (9000, Some("W"))] {
+        source.measure("t", 0, &json!({"f": {"s": {"value": value, "unit": unit}}}));
+    }
+    source.wake();
+    let series: Vec<_> = source.emitted.iter().map(|aggregate| &aggregate["f"]["s"]).collect();
+    assert_eq!(series, [&json!({"value": 5, "min": 2, "max": 9, "count": 4, "unit": "kW"})]);
+}
+
+#[test]
 fn windows_of_whole_hours_follow_the_sites_clocks() {
     for (hours, inside, start, length_hours) in [
         (24, "2026-01-10T23:30:00Z", "2026-01-10T23:00:00.000Z", 24),

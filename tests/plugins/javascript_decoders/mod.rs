@@ -414,7 +414,13 @@ async fn assert_series_match_the_json_decoder(site: &mut Site) {
         let is_for_codecs = ["family", "device", "deviceFromTopic", "root", "time", "timeZone"]
             .iter()
             .all(|name| settings.get(name).is_none());
-        let skipped = ["values without quotes", "a device for each match of the wildcards"];
+        let skipped = [
+            "values without quotes",
+            "a device for each match of the wildcards",
+            // The topic of an uplink names no value.
+            "the outermost value is named like a bare number",
+            "Victron without the family",
+        ];
         if !is_for_codecs || skipped.iter().any(|name| case["name"] == *name) {
             continue;
         }

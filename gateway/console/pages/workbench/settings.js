@@ -12,6 +12,8 @@ import { UNITS_HINT, formatUnits, parseUnits } from "../../lib/unit-list.js";
 const DEVICE = ["device", "Device", "text", "{1} is the filter's first wildcard. Also {user}, {topic} or {/id}."];
 /** @type {Setting} */
 const VALUE = ["value", "Value", "text", "A JSON pointer into the message."];
+/** @type {Setting} */
+const UNIT = ["unit", "Unit", "text", "Of these numbers. Blank uses the first unit that each device sends."];
 
 /** @type {Record<string, Setting[]>} */
 const FORMS = {
@@ -29,9 +31,9 @@ const FORMS = {
   ],
   senml: [DEVICE],
   threshold: [
-    VALUE, ["above", "Above", "number"], ["below", "Or below", "number"], ["hysteresis", "Hysteresis", "number"],
+    VALUE, ["above", "Above", "number"], ["below", "Or below", "number"], ["hysteresis", "Hysteresis", "number"], UNIT,
   ],
-  deadband: [VALUE, ["band", "Smallest change", "number"]],
+  deadband: [VALUE, ["band", "Smallest change", "number"], UNIT],
   "rate-limit": [["seconds", "Seconds between messages", "number"]],
   sampling: [["every", "Pass one in", "number"]],
   "unit-conversion": [

@@ -54,6 +54,11 @@ extern void __wasm_import_tidegate_plugin_keys_delete(uint8_t *, size_t);
 __attribute__((__import_module__("tidegate:plugin/tables@1.6.0"), __import_name__("lookup")))
 extern void __wasm_import_tidegate_plugin_tables_lookup(uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
 
+// Imported Functions from `tidegate:plugin/units@1.6.0`
+
+__attribute__((__import_module__("tidegate:plugin/units@1.6.0"), __import_name__("convert")))
+extern void __wasm_import_tidegate_plugin_units_convert(double, uint8_t *, size_t, uint8_t *, size_t, uint8_t *);
+
 // Imported Functions from `tidegate:plugin/log@1.6.0`
 
 __attribute__((__import_module__("tidegate:plugin/log@1.6.0"), __import_name__("write")))
@@ -555,6 +560,27 @@ bool tidegate_plugin_tables_lookup(filter_string_t *table, filter_string_t *key,
     *err = result.val.err;
     return 0;
   }
+}
+
+bool tidegate_plugin_units_convert(double number, filter_string_t *unit, filter_string_t *target, double *ret) {
+  __attribute__((__aligned__(8)))
+  uint8_t ret_area[16];
+  uint8_t *ptr = (uint8_t *) &ret_area;
+  __wasm_import_tidegate_plugin_units_convert(number, (uint8_t *) (*unit).ptr, (*unit).len, (uint8_t *) (*target).ptr, (*target).len, ptr);
+  filter_option_f64_t option;
+  switch ((int32_t) *((uint8_t*) (ptr + 0))) {
+    case 0: {
+      option.is_some = false;
+      break;
+    }
+    case 1: {
+      option.is_some = true;
+      option.val = *((double*) (ptr + 8));
+      break;
+    }
+  }
+  *ret = option.val;
+  return option.is_some;
 }
 
 void tidegate_plugin_log_write(tidegate_plugin_log_level_t level, filter_string_t *text) {

@@ -258,6 +258,10 @@ extern void tidegate_plugin_keys_delete(filter_string_t *key);
 // Returns the row with this key as a JSON object. The error says that the table does not exist.
 extern bool tidegate_plugin_tables_lookup(filter_string_t *table, filter_string_t *key, filter_option_string_t *ret, filter_string_t *err);
 
+// Imported Functions from `tidegate:plugin/units@1.6.0`
+// Returns `number` in the unit `target`, or none if the gateway cannot convert between these units.
+extern bool tidegate_plugin_units_convert(double number, filter_string_t *unit, filter_string_t *target, double *ret);
+
 // Imported Functions from `tidegate:plugin/log@1.6.0`
 // Writes one line.
 extern void tidegate_plugin_log_write(tidegate_plugin_log_level_t level, filter_string_t *text);

@@ -24,8 +24,8 @@ use super::journal::{self, ApplyOptions, JournalEntry, PlanSize};
 use super::plan::{AttachedFile, ChangeOrder, DataPolicy, ItemNames, PlannedStep, Planner};
 use super::report::{ChangeAction, SiteFileReport};
 use super::{
-    bridges, charts, destinations, devices, inputs, mqtt_permissions, outputs, plugins, retention, rules, streams,
-    subscriptions, tables, topics,
+    bridges, charts, destinations, devices, filter_units, inputs, mqtt_permissions, outputs, plugins, retention, rules,
+    streams, subscriptions, tables, topics,
 };
 use crate::AdminState;
 
@@ -301,6 +301,7 @@ async fn plan(
     charts::plan_and_prune(planner, take(ItemKind::Chart)).await?;
     let rule_items = take(ItemKind::Rule);
     let ranges = devices::plan_and_prune(planner, device_items, &rule_items).await?;
+    filter_units::check(planner).await?;
     rules::plan_and_prune(planner, rule_items, take(ItemKind::Site).pop(), &catalog, &ranges).await?;
     retention::plan(planner, take(ItemKind::Retention).pop()).await?;
 

@@ -22,6 +22,7 @@ mod devices;
 mod document;
 mod export;
 pub(crate) mod field_errors;
+mod filter_units;
 pub(super) mod handlers;
 mod hash;
 mod input_naming;

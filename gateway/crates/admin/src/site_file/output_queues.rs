@@ -3,12 +3,14 @@
 use serde_json::{Value, json};
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
+use tidegate_core::subscriptions::filter_units::only_device;
 use tidegate_engine::backlog::{TopicKey, TopicSettings};
 use tidegate_engine::output::Output;
 use tidegate_engine::output::target_options::OutputTarget;
 use tidegate_engine::subscription_extension::PluginRef;
 
 use super::field_errors::{DocumentPath, Fields, into_fields, to_text};
+use super::filter_units;
 use super::plan::{Planner, SiteFileChange};
 use super::planned_plugin::PlannedPluginRef;
 use super::plugin_refs::{PluginCatalog, PluginLabels};
@@ -80,8 +82,10 @@ impl PlannedQueue {
         change: &mut SiteFileChange,
     ) -> Result<(), ApiError> {
         let (subscription, _) = self.spec.to_subscription(0, queue);
-        let [_, transforms] = &self.plugins;
+        let [filters, transforms] = &self.plugins;
         check_built_in_plugins(planner, path, &subscription, transforms).await?;
+        let device = only_device(planner.app, planner.tenant, &subscription);
+        filter_units::note(planner, current.map(|output| output.id), device.as_deref(), filters);
         match current.and_then(|output| planner.app.routes.get(planner.tenant, output.id)) {
             Some(active) => check_update(planner, path, &active, &self.plugins, change),
             None => planner.count_new_subscription(path),

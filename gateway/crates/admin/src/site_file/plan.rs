@@ -14,6 +14,7 @@ use tidegate_base::net::allowed_destinations::Destination;
 use tidegate_base::text::pluralize;
 use tidegate_core::devices::external_id::ExternalId;
 use tidegate_core::error::ApiError;
+use tidegate_core::subscriptions::filter_units::FilterWithoutUnit;
 use tidegate_engine::audit::{FieldChange, View};
 use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::pipeline::OrphanedState;
@@ -144,6 +145,8 @@ pub(super) struct Planner<'a> {
     pub(super) accepted_deletions: Option<ItemNames>,
     /// See [`super::journal::ApplyOptions::trusts_rules`].
     pub(super) trusts_rules: bool,
+    /// The new filters whose units are checked after the devices are planned, each with the path of its settings.
+    pub(super) filters_without_unit: Vec<(DocumentPath, FilterWithoutUnit)>,
     pub(super) data: DataPolicy,
     /// The ids of the items with stored plugin state. Empty if `data` allows deleting it.
     pub(super) state_owners: Vec<u64>,
@@ -190,6 +193,7 @@ impl<'a> Planner<'a> {
             prune,
             accepted_deletions: None,
             trusts_rules: false,
+            filters_without_unit: Vec::new(),
             data: DataPolicy::Delete,
             state_owners: Vec::new(),
             stopped: ItemNames::new(),

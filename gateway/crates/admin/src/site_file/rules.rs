@@ -67,7 +67,7 @@ pub(super) async fn plan_and_prune(
 }
 
 /// The settings that devices will have, by address.
-fn planned_settings(planner: &Planner<'_>) -> BTreeMap<String, Arc<DeviceSettings>> {
+pub(super) fn planned_settings(planner: &Planner<'_>) -> BTreeMap<String, Arc<DeviceSettings>> {
     let edit = &planner.control.device_settings;
     let mut settings = planner.app.device_settings.list(planner.tenant);
     for address in edit.deletions.iter().chain(edit.puts.iter().flat_map(|(target, _)| &target.replaced)) {

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
 use tidegate_core::output_powers::{check_readers, check_subscription_change};
+use tidegate_core::subscriptions::filter_units::only_device;
 use tidegate_core::subscriptions::subscription::{Subscription, check_extended_name};
 use tidegate_core::subscriptions::subscription_changes;
 use tidegate_core::subscriptions::subscription_plugins::build_route;
@@ -18,6 +19,7 @@ use tidegate_plugin::{BuiltInPlugin, World};
 
 use super::document::{ItemKind, SiteFileItem};
 use super::field_errors::{DocumentPath, Fields, into_fields, to_text};
+use super::filter_units;
 use super::plan::{Planner, SiteFileChange};
 use super::planned_plugin::PlannedPluginRef;
 use super::plugin_refs::{PluginCatalog, PluginLabels};
@@ -73,6 +75,12 @@ pub(super) async fn plan(
         let Some(mut change) = planner.compare(KIND, &label, current_fields.as_ref(), &desired) else { continue };
         check_subscription_change(app, &caller.principal, &name, non_persistent)?;
         check_built_in_plugins(planner, &path, &subscription, &lists[1]).await?;
+        let device = match (&source, source_id) {
+            (_, Some(id)) => Some(format!("id:{id}")),
+            (SubscriptionSource::Device(external_id), None) => Some(external_id.value.to_string()),
+            _ => only_device(app, tenant, &subscription),
+        };
+        filter_units::note(planner, current.map(|(current, _)| current.id), device.as_deref(), &lists[0]);
         if let Some((current, route)) = current {
             subscription.id = current.id;
             planner.changing_ids.insert(current.id);

@@ -2,6 +2,7 @@
 
 pub mod device_selector;
 pub mod errors;
+pub mod filter_units;
 pub mod lookup;
 mod mismatch_reasons;
 pub mod queues;

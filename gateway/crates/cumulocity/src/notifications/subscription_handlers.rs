@@ -19,6 +19,7 @@ use tidegate_core::output_powers;
 use tidegate_core::paging::{PageEnvelope, PageRequest};
 use tidegate_core::response::{WriteResponse, read_response};
 use tidegate_core::subscriptions::errors::{not_found, parse_discard_state};
+use tidegate_core::subscriptions::filter_units;
 use tidegate_core::subscriptions::subscription::{NameCheck, ROLE, Subscription, SubscriptionContext, check_name};
 use tidegate_core::subscriptions::{lookup, queues, subscription_changes};
 use tidegate_core::{App, AppState};
@@ -173,8 +174,9 @@ impl NewSubscription {
             &subscription.subscription,
             subscription.non_persistent,
         )?;
-        let (subscription, extension) =
-            subscription_changes::create(app, &caller.principal.tenant, subscription, extension).await?;
+        let tenant = &caller.principal.tenant;
+        filter_units::check_request(app, tenant, &subscription, &extension.filters, "tidegate.filters").await?;
+        let (subscription, extension) = subscription_changes::create(app, tenant, subscription, extension).await?;
         let location = Some(format!("{}{PATH}/{}", caller.base_url, subscription.id));
         let response = WriteResponse { status: StatusCode::CREATED, location, media_name: "subscription" };
         Ok(response.respond(&headers, || render(app, caller, &subscription, &extension).into_bytes()))
@@ -241,6 +243,7 @@ async fn update(
     let orphaned_state = parse_discard_state(&uri)?;
     reject_duplicate_fields(&body, &json_limits(&app.config))?;
     let (subscription, extension) = old.parse_update(&body, tenant.as_str())?;
+    filter_units::check_request(&app, tenant, &subscription, &extension.filters, "tidegate.filters").await?;
     let extension = subscription_changes::update(&app, tenant, subscription.clone(), extension, orphaned_state).await?;
     Ok(read_response(&headers, "subscription", render(&app, &caller, &subscription, &extension).into_bytes()))
 }

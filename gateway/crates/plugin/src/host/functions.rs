@@ -26,9 +26,9 @@ use crate::model::announcement::DiscoveryCall;
 use crate::model::settable::{CommandAcknowledgement, CommandSupport, SettableDeclaration};
 use crate::recent_logs::RecentLogs;
 use crate::sandbox::bindings::decoder::tidegate::plugin::time_zones;
-use crate::sandbox::bindings::filter::tidegate::plugin::{body_access, types};
+use crate::sandbox::bindings::filter::tidegate::plugin::{body_access, types, units};
 use crate::sandbox::bindings::script::tidegate::plugin::device_types;
-use crate::sandbox::bindings::transform::tidegate::plugin::{content_type, units};
+use crate::sandbox::bindings::transform::tidegate::plugin::content_type;
 use crate::sandbox::cpu_time::{CpuBudget, CpuStopwatch};
 use crate::sandbox::memory_limiter::MemoryLimiter;
 use crate::{

@@ -24,13 +24,13 @@ use crate::sandbox::bindings::decoder::tidegate::plugin::measurements;
 use crate::sandbox::bindings::decoder::{Decoder, DecoderPre};
 use crate::sandbox::bindings::discovery::tidegate::plugin::{control, discovery};
 use crate::sandbox::bindings::driver::tidegate::plugin::{connection, cryptography, secrets};
+use crate::sandbox::bindings::filter::tidegate::plugin::units;
 use crate::sandbox::bindings::filter::{Filter, FilterPre};
 use crate::sandbox::bindings::metadata::MetadataPre;
 use crate::sandbox::bindings::processor::{Processor, ProcessorPre};
 use crate::sandbox::bindings::script::exports::tidegate::plugin::{deciding, driving, encoding};
 use crate::sandbox::bindings::script::{ScriptRunner, ScriptRunnerPre};
 use crate::sandbox::bindings::transform::TransformPre;
-use crate::sandbox::bindings::transform::tidegate::plugin::units;
 use crate::sandbox::guest::{Guest, load_script};
 use crate::{PluginFault, ScriptModule};
 
@@ -171,9 +171,17 @@ impl World {
 
     pub(crate) fn allowed_imports(self) -> Vec<&'static str> {
         let imports: &[&str] = match self {
-            Self::Filter => {
-                &["types", "body-access", "source-access", "source-details", "source-state", "keys", "tables", "log"]
-            }
+            Self::Filter => &[
+                "types",
+                "body-access",
+                "source-access",
+                "source-details",
+                "source-state",
+                "keys",
+                "tables",
+                "units",
+                "log",
+            ],
             Self::Transform => &[
                 "types",
                 "source-access",

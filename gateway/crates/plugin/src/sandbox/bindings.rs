@@ -34,6 +34,7 @@ pub(crate) mod transform {
             "tidegate:plugin/keys": super::filter::tidegate::plugin::keys,
             "tidegate:plugin/tables": super::filter::tidegate::plugin::tables,
             "tidegate:plugin/source-state": super::filter::tidegate::plugin::source_state,
+            "tidegate:plugin/units": super::filter::tidegate::plugin::units,
             "tidegate:plugin/log": super::filter::tidegate::plugin::log,
         },
     });
@@ -65,7 +66,7 @@ pub(crate) mod processor {
             "tidegate:plugin/tables": super::filter::tidegate::plugin::tables,
             "tidegate:plugin/log": super::filter::tidegate::plugin::log,
             "tidegate:plugin/time-zones": super::decoder::tidegate::plugin::time_zones,
-            "tidegate:plugin/units": super::transform::tidegate::plugin::units,
+            "tidegate:plugin/units": super::filter::tidegate::plugin::units,
         },
     });
 }

@@ -23,7 +23,8 @@ struct FilterSample {
     time: String,
     #[serde(default)]
     body: Value,
-    passes: bool,
+    passes: Option<bool>,
+    error: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -62,7 +63,9 @@ async fn each_filter_passes_its_vectors() {
                 let message = Message::clone(&message("t", &m.body.to_string()));
                 Arc::new(Message { source: m.source.as_str().into(), time: m.time.as_str().into(), ..message })
             };
-            let expected: Vec<_> = case.messages.iter().map(|m| Ok(m.passes)).collect();
+            let verdict =
+                |m: &FilterSample| m.passes.ok_or_else(|| PluginFault::Refused(m.error.clone().unwrap().into()));
+            let expected: Vec<_> = case.messages.iter().map(verdict).collect();
             let results = run_filter(&plugins, &instance, case.messages.iter().map(message).collect()).await;
             assert_eq!(results, expected, "{name}: {}", case.name);
         }

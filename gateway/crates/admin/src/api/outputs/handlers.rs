@@ -18,6 +18,7 @@ use tidegate_core::paging::{PageEnvelope, PageRequest};
 use tidegate_core::response::read_response;
 use tidegate_core::subscriptions::device_selector::DeviceSelector;
 use tidegate_core::subscriptions::errors::parse_discard_state;
+use tidegate_core::subscriptions::filter_units;
 use tidegate_core::subscriptions::subscription::check_extended_name;
 use tidegate_engine::backlog::{ReplayReceiver, TopicKey};
 use tidegate_engine::output::Output;
@@ -103,6 +104,7 @@ async fn create(State(app): AdminStateExtractor, caller: Caller, request: Reques
     let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
     if let Some(spec) = &queue {
         check_device(&app, tenant, spec)?;
+        check_filter_units(&app, 0, &topic, spec).await?;
     } else if !takes_over {
         check_name_is_free(&app, &topic, &consumer)?;
     }
@@ -142,6 +144,17 @@ fn check_device(app: &AdminState, tenant: &Tenant, spec: &OutputQueueSpec) -> Re
          that will get that external id, also give its type in deviceIdType, such as c8y_Serial"
     );
     Err(InvalidInput::new("device", message))
+}
+
+/// `id` is 0 for a new output.
+async fn check_filter_units(
+    app: &AdminState,
+    id: u64,
+    topic: &TopicKey,
+    spec: &OutputQueueSpec,
+) -> Result<(), ApiError> {
+    let (subscription, _) = spec.to_subscription(id, topic);
+    filter_units::check_request(app, &topic.tenant, &subscription, &spec.filters, "filters").await
 }
 
 fn define_queue(
@@ -219,6 +232,7 @@ async fn update(
         if spec.device != previous_device {
             check_device(&app, tenant, &spec)?;
         }
+        check_filter_units(&app, output.id, &output.topic, &spec).await?;
         Some(define_queue(&app, &caller, &output.topic, spec, &target)?)
     } else {
         reject_queue_fields(&fields)?;

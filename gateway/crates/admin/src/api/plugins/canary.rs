@@ -19,9 +19,9 @@ use tidegate_base::telemetry::canaries_rolled_back;
 use tidegate_core::error::ApiError;
 use tidegate_core::output_powers::check_subscription_change;
 use tidegate_core::subscriptions::errors::not_found;
-use tidegate_core::subscriptions::lookup;
 use tidegate_core::subscriptions::subscription::ROLE;
 use tidegate_core::subscriptions::subscription_changes::{SubscriptionError, active_view, update_statement};
+use tidegate_core::subscriptions::{filter_units, lookup};
 use tidegate_engine::audit::Actor;
 use tidegate_engine::canary::{CanaryLimits, StartCanaryRequest, check_shared_state};
 use tidegate_engine::pipeline::{OrphanedState, RouteChange};
@@ -117,6 +117,13 @@ async fn update(
         && let Some(current) = old_route.transforms.get(canary.place.at)
     {
         check_shared_state(current, &instance)?;
+    }
+    if canary.place.world == World::Filter
+        && let Some(subscription) = app.subscription_index.get(tenant, old_route.id)
+    {
+        let mut filters = old_route.extension.filters.clone();
+        filters[canary.place.at] = canary.named.clone();
+        filter_units::check_request(&app, tenant, &subscription, &filters, "filters").await?;
     }
     if old_route.extension.plugin_at(canary.place) == Some(&canary.named) {
         let message = format!("is already the subscription's version at {}", canary.place);

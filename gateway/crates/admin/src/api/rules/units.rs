@@ -1,51 +1,21 @@
 //! Gives the new values of a rule the units that their pages show, before the rule is checked and stored, and
 //! finds the units that cannot work.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_base::text::shorten;
 use tidegate_base::units::{Conversion, is_convertible};
-use tidegate_core::current_values::{self, ValueData, value_names};
-use tidegate_core::devices::address::{all_addresses, candidates};
-use tidegate_core::devices::settings::{DeviceSettings, ValueSettings};
+use tidegate_core::devices::settings::DeviceSettings;
+use tidegate_core::devices::settings::found_units::FoundUnits;
 use tidegate_core::error::ApiError;
 use tidegate_plugin::SettableKind;
 use tidegate_rules::spec::{Rule, RuleSpec, ValueRef};
 
 use super::device_checks::Finding;
 use crate::AdminState;
-
-/// Few enough for the limit on the values of one read.
-const DEVICES_PER_READ: usize = 32;
-
-/// The units of one value, on all the devices that its address means.
-#[derive(Clone, Default)]
-struct FoundUnits {
-    /// What the pages show.
-    shown: BTreeSet<String>,
-    /// A unit that a page shows, and that the readings may not have.
-    converted: Option<String>,
-}
-
-impl FoundUnits {
-    /// `declared` is `None` if the device has not reported the value.
-    fn add(&mut self, settings: &ValueSettings, declared: Option<&str>) {
-        let shown = settings.shown_unit(declared.unwrap_or_default());
-        if shown.is_empty() {
-            return;
-        }
-        let is_same = |other: &str| Conversion::between(other, shown) == Conversion::Identity;
-        if is_convertible(shown) && !declared.is_some_and(|declared| is_same(settings.unit_of(declared))) {
-            self.converted = Some(shown.to_owned());
-        }
-        if !self.shown.iter().any(|other| is_same(other)) {
-            self.shown.insert(shown.to_owned());
-        }
-    }
-}
 
 /// Finds the units for the rules of one request.
 pub(crate) struct UnitResolver<'a> {
@@ -152,40 +122,11 @@ impl<'a> UnitResolver<'a> {
         if let Some(found) = self.found.get(value) {
             return Ok(found.clone());
         }
-        let app = self.app;
-        let mut devices = if value.is_wildcard() {
-            value_names::devices_with(&app.store, &[&value.value]).await?
-        } else {
-            candidates(app, self.tenant, &value.device).await?
-        };
-        devices.retain(|id| app.inventory.exists(self.tenant, *id));
-        let mut found = FoundUnits::default();
-        // The addresses of the settings that no device has claimed yet.
-        let mut unclaimed: BTreeSet<&str> = if value.is_wildcard() {
-            self.settings.keys().map(String::as_str).collect()
-        } else {
-            BTreeSet::from([&*value.device])
-        };
-        let unset = ValueSettings::default();
-        for devices in devices.chunks(DEVICES_PER_READ) {
-            for (&device, current) in devices.iter().zip(current_values::get(app, devices).await?) {
-                let addresses = all_addresses(app, device);
-                for address in &addresses {
-                    unclaimed.remove(&**address);
-                }
-                let settings = addresses.iter().find_map(|address| self.settings.get(&**address));
-                let settings = settings.map_or(&unset, |settings| settings.value(&value.value));
-                match current.into_iter().find(|current| current.name().is_displayed_as(&value.value)) {
-                    Some(current) if matches!(current.data, ValueData::Number(_)) => {
-                        found.add(settings, Some(&current.unit));
-                    }
-                    Some(_) => {}
-                    None => found.add(settings, self.unit_of_command(device, &value.value).await?.as_deref()),
-                }
-            }
-        }
-        for settings in unclaimed.into_iter().filter_map(|address| self.settings.get(address)) {
-            found.add(settings.value(&value.value), None);
+        let address = (!value.is_wildcard()).then_some(&*value.device);
+        let (mut found, unreported) =
+            FoundUnits::search(self.app, self.tenant, &self.settings, address, &value.value).await?;
+        for (device, settings) in unreported {
+            found.add(&settings, self.unit_of_command(device, &value.value).await?.as_deref());
         }
         self.found.insert(value.clone(), found.clone());
         Ok(found)

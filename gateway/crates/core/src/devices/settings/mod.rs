@@ -9,6 +9,7 @@
 //! laid over the announced descriptions when those are read.
 
 pub mod changes;
+pub mod found_units;
 mod index;
 mod spec;
 pub mod unit_changes;

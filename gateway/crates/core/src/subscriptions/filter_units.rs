@@ -1,0 +1,114 @@
+//! Refuses a new `threshold` or `deadband` whose numbers could be in another unit than its author means.
+//!
+//! Without the setting `unit`, these filters compare in the first unit that each source sends. That is right if all pages
+//! show that unit. A filter that is already stored is never refused, so it keeps its switching points.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde_json::Value;
+use tidegate_base::json::InvalidInput;
+use tidegate_base::message::Tenant;
+use tidegate_base::units::Conversion;
+use tidegate_engine::subscription_extension::PluginRef;
+
+use super::subscription::Subscription;
+use crate::App;
+use crate::devices::settings::DeviceSettings;
+use crate::devices::settings::found_units::FoundUnits;
+use crate::error::ApiError;
+
+/// A filter that compares a value with numbers, and does not name their unit.
+pub struct FilterWithoutUnit {
+    /// The position in its list.
+    pub index: usize,
+    /// The name of the value.
+    value: String,
+    /// The address of the only device whose messages it gets.
+    device: Option<String>,
+}
+
+impl FilterWithoutUnit {
+    /// Finds these among the filters that the subscription `id` does not have yet. `device` is its only device.
+    pub fn find_new<'a>(
+        app: &App,
+        tenant: &Tenant,
+        id: Option<u64>,
+        device: Option<&str>,
+        filters: impl IntoIterator<Item = &'a PluginRef>,
+    ) -> Vec<Self> {
+        let active = id.and_then(|id| app.routes.get(tenant, id));
+        let stored = active.iter().flat_map(|route| &route.extension.filters);
+        let stored: Vec<Value> = stored.filter_map(settings_without_unit).collect();
+        let to_filter = |(index, filter): (usize, &PluginRef)| {
+            let settings = settings_without_unit(filter).filter(|settings| !stored.contains(settings))?;
+            Some(Self { index, value: value_name(settings["value"].as_str()?)?, device: device.map(str::to_owned) })
+        };
+        filters.into_iter().enumerate().filter_map(to_filter).collect()
+    }
+
+    /// Returns why the filter's settings need a `unit`, if they do. `settings` has the devices' settings, by address.
+    pub async fn check(
+        &self,
+        app: &App,
+        tenant: &Tenant,
+        settings: &BTreeMap<String, Arc<DeviceSettings>>,
+    ) -> Result<Option<String>, ApiError> {
+        let Self { value, device, .. } = self;
+        let (mut found, unreported) = FoundUnits::search(app, tenant, settings, device.as_deref(), value).await?;
+        for (_, settings) in unreported {
+            found.add(&settings, None);
+        }
+        let mut pairs = found.shown.iter().flat_map(|unit| found.shown.iter().map(move |other| (unit, other)));
+        let mixed = pairs.find(|(unit, other)| matches!(Conversion::between(unit, other), Conversion::Linear { .. }));
+        let (reason, unit) = match (mixed, &found.converted) {
+            (Some((unit, other)), _) => (format!("is in {unit} on some devices and in {other} on others"), unit),
+            (None, Some(unit)) => (format!("is shown in {unit}, but may be reported in another unit"), unit),
+            (None, None) => return Ok(None),
+        };
+        Ok(Some(format!("{value} {reason}; name the unit of the filter's numbers, as in \"unit\": \"{unit}\"")))
+    }
+}
+
+/// The address of a subscription's only device, if it has one.
+pub fn only_device(app: &App, tenant: &Tenant, subscription: &Subscription) -> Option<String> {
+    let selector = subscription.device.as_ref();
+    let id = subscription.source.or_else(|| selector?.find(&app.inventory, tenant));
+    id.map(|id| format!("id:{id}")).or_else(|| Some(selector?.address.clone()))
+}
+
+/// Checks the filters of a request that creates or updates a subscription. `field` is the path of their list.
+pub async fn check_request(
+    app: &App,
+    tenant: &Tenant,
+    subscription: &Subscription,
+    filters: &[PluginRef],
+    field: &str,
+) -> Result<(), ApiError> {
+    let device = only_device(app, tenant, subscription);
+    let new_filters = FilterWithoutUnit::find_new(app, tenant, Some(subscription.id), device.as_deref(), filters);
+    for filter in new_filters {
+        let settings = app.device_settings.list(tenant);
+        if let Some(reason) = filter.check(app, tenant, &settings).await? {
+            return Err(InvalidInput::new(&format!("{field}[{}].settings", filter.index), reason).into());
+        }
+    }
+    Ok(())
+}
+
+fn settings_without_unit(filter: &PluginRef) -> Option<Value> {
+    if !matches!(filter.plugin.as_str(), "threshold" | "deadband") {
+        return None;
+    }
+    serde_json::from_str::<Value>(filter.settings.as_str()).ok().filter(|settings| settings["unit"].is_null())
+}
+
+/// Reads the setting `value`, which is a name or a JSON pointer. Returns `None` if it points to no value of a device.
+fn value_name(setting: &str) -> Option<String> {
+    let (fragment, series) = match setting.strip_prefix('/') {
+        Some(path) => path.strip_suffix("/value")?.split_once('/')?,
+        None => setting.split_once('.').unwrap_or((setting, setting)),
+    };
+    let name = if fragment == series { series.to_owned() } else { format!("{fragment}.{series}") };
+    Some(if setting.starts_with('/') { name.replace("~1", "/").replace("~0", "~") } else { name })
+}
