@@ -1,6 +1,7 @@
 //! The default `onFault`: a message that fails is kept, and the later ones of its source continue.
 
 use super::*;
+use crate::rules::StoppedClock;
 
 /// Reports each number with the previous one of its source, as a measurement and in the inventory. Fails on a number
 /// with a unit unless `ACCEPTS_UNITS`.
@@ -35,7 +36,8 @@ async fn device_path(gateway: &Gateway, device: &str) -> String {
 
 #[tokio::test]
 async fn a_cut_off_payload_costs_only_itself() {
-    let mut gateway = Gateway::with_config("[plugins]\nretry_seconds = 1").await;
+    let mut clock = StoppedClock::at("2027-03-01T12:00:00Z");
+    let mut gateway = clock.gateway().config("[plugins]\nretry_seconds = 1").start().await;
     create_input(&gateway, "rooms", &json_input("rooms/+")).await;
     let mut client = connect(&gateway, "sensor").await;
     for payload in [reading(1), r#"{"temperature":2"#.to_owned(), reading(2), reading(3)] {
@@ -49,8 +51,11 @@ async fn a_cut_off_payload_costs_only_itself() {
     let line = status_lines(&gateway, "inputs", USER).await;
     assert!(line.starts_with("held: rooms: 1 message held") && line.contains("later ones continue"), "{line}");
 
-    // The message is kept, but it is neither retried nor reported as a problem forever.
+    // The message and its warning outlast a restart, but it is neither retried nor reported as a problem forever.
     gateway.restart().await;
+    let line = status_lines(&gateway, "inputs", USER).await;
+    assert!(line.starts_with("held: rooms: 1 message held"), "{line}");
+    clock.advance(15 * 60_000);
     publish(&mut connect(&gateway, "sensor").await, "rooms/inside", reading(4)).await;
     let status = wait_for_status(&gateway, "rooms", &json!({"decoded": 1, "setAsideMessages": 1})).await;
     assert_eq!(status.get("lastFault"), None);

@@ -147,6 +147,8 @@ pub(crate) struct HeldIndex {
     /// By [`HoldCause`].
     counts: [usize; 3],
     bytes: u64,
+    /// When the last of the loaded messages first failed, so that a restart does not end the warning in the status.
+    pub(super) loaded_failure_ms: Option<i64>,
 }
 
 impl HeldIndex {
@@ -159,7 +161,9 @@ impl HeldIndex {
             let message = RawMessage::decode(&*encoded).unwrap_or_default();
             let origin = Origin::new(&message, &source.as_str().into());
             let mut entry = HeldEntry::new(origin, quota_size(message.encoded_len()), error.as_deref());
-            entry.is_overtaken = HeldMarks::decode(&*encoded).is_ok_and(|marks| marks.is_overtaken);
+            let marks = HeldMarks::decode(&*encoded).unwrap_or_default();
+            entry.is_overtaken = marks.is_overtaken;
+            index.loaded_failure_ms = index.loaded_failure_ms.max(marks.failed_ms);
             index.insert(seq, entry);
         }
         Ok(index)

@@ -97,7 +97,8 @@ pub(crate) struct QueueState {
 
 impl QueueState {
     pub(crate) fn new(held: HeldIndex, position: u64) -> Self {
-        Self { last_seq: position.max(held.last_seq()), held, quota_bytes: u64::MAX, ..Self::default() }
+        let statistics = InputStatistics { last_held_ms: held.loaded_failure_ms, ..InputStatistics::default() };
+        Self { last_seq: position.max(held.last_seq()), held, statistics, quota_bytes: u64::MAX, ..Self::default() }
     }
 
     pub(crate) fn held(&self) -> &HeldIndex {
