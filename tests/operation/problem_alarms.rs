@@ -224,6 +224,41 @@ async fn rule_whose_command_fails_sends_one_alert() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn dead_sensor_of_a_rule_sends_one_alert() {
+    let mut clock = StoppedClock::at("2027-03-01T12:00:00Z");
+    let gateway = clock.gateway().config(CONFIG).start().await;
+    let mut phone = MockEndpoint::start().await;
+    gateway.post("/tidegate/v1/consumers", &output("phone", &phone)).await.expect(201);
+    create_input(&gateway, "sensors", &json_input("sensors/+")).await;
+    let devices = json!({"attic": {"values": {"t": {"maxAge": "1h"}}}, "shed": {"values": {"t": {"hidden": true}}}});
+    gateway.put("/tidegate/v1/site", &json!({"devices": devices})).await.expect(200);
+    let mut client = connect(&gateway, "hub").await;
+    for (device, max_age) in [("attic", Some("20s")), ("cellar", None), ("shed", Some("20s"))] {
+        publish(&mut client, &format!("sensors/{device}"), r#"{"t":20}"#).await;
+        wait_for_json(&gateway, &format!("/tidegate/v1/devices/{device}"), "", &json!({})).await;
+        let mut rule = json!({"values": {"t": format!("{device}/t")}, "when": "t > 30", "then": [{"event": "hot"}]});
+        if let Some(max_age) = max_age {
+            rule["maxAge"] = max_age.into();
+        }
+        put_rule(&gateway, device, &rule).await.expect(201);
+    }
+    publish(&mut client, "sensors/cellar", r#"{"online":false}"#).await;
+    // Only its rule has noticed that the attic is silent. A hidden value raises no alarm of its own.
+    let messages = [
+        "ACTIVE: Tidegate: The rule shed is failing",
+        "ACTIVE: attic: No recent reading of t",
+        "ACTIVE: cellar: Offline",
+    ];
+    expect_messages(&mut clock, &mut phone, &messages).await;
+
+    // Now all readers take the attic's value as stale. A further alarm would come before the end of this one.
+    clock.advance(3_600_000);
+    wait_for_json(&gateway, "/tidegate/v1/rules/cellar", "/status", &json!({"state": "unknown"})).await;
+    gateway.delete("/tidegate/v1/rules/shed").await.expect(204);
+    expect_messages(&mut clock, &mut phone, &["CLEARED: Tidegate: The rule shed is failing"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn cleared_alarms_for_a_range_and_for_a_silent_device_return() {
     let mut clock = StoppedClock::at("2027-03-01T12:00:00Z");
     let gateway = clock.gateway().config(CONFIG).start().await;

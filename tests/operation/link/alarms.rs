@@ -106,7 +106,7 @@ async fn an_acknowledgement_travels_and_a_new_emergency_does_not_inherit_it() {
 }
 
 #[tokio::test]
-async fn an_alarm_that_is_cleared_at_the_centre_returns_while_its_condition_holds() {
+async fn an_alarm_that_is_cleared_or_deleted_at_the_centre_returns_while_its_condition_holds() {
     const TEXT: &str = "north is too hot";
     let centre = Gateway::start().await;
     let mut site = Site::install(&centre, "north", Gateway::builder()).await;
@@ -120,6 +120,11 @@ async fn an_alarm_that_is_cleared_at_the_centre_returns_while_its_condition_hold
     // The site clears its own alarm, and its rule raises a new one.
     set_status(&centre, TEXT, "CLEARED").await;
     wait_until_open(true).await;
+    let delete_and_wait = async || {
+        centre.delete("/alarm/alarms?dateFrom=1970-01-01").await.expect(204);
+        wait_until_open(true).await;
+    };
+    delete_and_wait().await;
 
     // This site keeps its alarm. After the first round, it has nothing new to send.
     site.connect(&centre, "set_values = false").await;
@@ -127,6 +132,7 @@ async fn an_alarm_that_is_cleared_at_the_centre_returns_while_its_condition_hold
         set_status(&centre, TEXT, "CLEARED").await;
         wait_until_open(true).await;
     }
+    delete_and_wait().await;
     site.report(json!({"Heat": 20})).await;
     wait_until_open(false).await;
 }
@@ -156,6 +162,38 @@ async fn alarms_pass_the_limit_of_devices_and_a_backlog_that_is_held_up() {
     site.gateway.delete(&format!("/inventory/managedObjects/{}", text(&freezer["objectId"]))).await.expect(204);
     wait_for_alarms(&centre, &[]).await;
     assert!(matches!(&history["alarms"].as_array().unwrap()[..], [alarm] if alarm["count"] == 1), "{history}");
+}
+
+#[tokio::test]
+async fn the_centre_learns_whether_a_device_was_deleted_or_lost() {
+    let centre = Gateway::start().await;
+    let mut site = Site::install(&centre, "north", Gateway::builder()).await;
+    site.connect(&centre, "").await;
+    let wait_for_states = async |expected: &str| {
+        let sql =
+            "SELECT ifnull(group_concat(address || ':' || CASE body WHEN '' THEN 'deleted' WHEN 'lost' THEN 'lost'
+                                              ELSE 'described' END, ' ' ORDER BY address), '')
+                   FROM site_device WHERE address IN ('freezer', 'fridge')";
+        wait_for_equal(expected.to_owned(), async || {
+            sqlx::query_scalar::<_, String>(sql).fetch_one(&mut centre.database().await).await.unwrap()
+        })
+        .await;
+    };
+    let image = DiskImage::take_during_restart(&mut site.gateway).await;
+    site.fan = Fan::connect(&site.gateway).await;
+    for device in ["freezer", "fridge"] {
+        site.fan.0.publish(&format!("home/{device}/values"), 1, r#"{"Count":7}"#).await;
+    }
+    wait_for_states("freezer:described fridge:described").await;
+    site.wait_until_idle().await;
+
+    site.network.set(Condition::Down);
+    site.gateway.delete("/tidegate/v1/devices/freezer").await.expect(204);
+    site.gateway.restart().await;
+    site.network.set(Condition::Up);
+    wait_for_states("freezer:deleted fridge:described").await;
+    image.restore(&mut site.gateway).await;
+    wait_for_states("freezer:deleted fridge:lost").await;
 }
 
 #[tokio::test]

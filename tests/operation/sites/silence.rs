@@ -71,14 +71,18 @@ async fn devices_of_a_silent_site_have_no_alarms() {
 }
 
 #[tokio::test]
-async fn a_device_that_its_site_has_lost_has_an_alarm() {
+async fn a_device_that_its_site_has_lost_has_an_alarm_and_a_deleted_one_has_none() {
     let mut clock = StoppedClock::at("2027-03-01T12:00:00Z");
-    let centre = clock.gateway().start().await;
+    let mut centre = clock.gateway().start().await;
     let north = MockSite::enrol(&centre, "north").await;
-    north.send(&centre, &json!({"devices": [{"address": "pump", "descriptions": {}}]})).await.expect(200);
+    let devices = ["old", "sold", "pump"].map(|address| json!({"address": address, "descriptions": {}}));
+    north.send(&centre, &json!({"devices": devices})).await.expect(200);
     // The site has never described the meter, so the list of its devices says nothing about it.
     north.reading(&centre, "meter", "flow").await.expect(204);
-    north.send(&centre, &json!({"existing": []})).await.expect(204);
+    // As version 0.5.0 sends it.
+    north.send(&centre, &json!({"existing": ["sold", "pump"]})).await.expect(204);
+    north.send(&centre, &json!({"inventory": {"existing": [], "removed": ["sold"]}})).await.expect(204);
+    centre.restart().await;
     let alarms = eventually("an alarm", async || {
         north.heartbeat(&centre).await.expect(204);
         clock.advance(60_000);
@@ -129,6 +133,26 @@ async fn the_centre_reports_only_the_problems_that_their_site_does_not() {
     // A late alarm of the site takes the place of the centre's.
     raise_at(&quiet, &centre, "ACTIVE").await;
     assert_eq!(open_texts(&centre).await, r#""At the site" "At the site""#);
+}
+
+#[tokio::test]
+async fn other_alarms_of_a_site_do_not_hide_what_only_the_centre_notices() {
+    let mut clock = StoppedClock::at("2027-03-01T12:00:00Z");
+    let centre = clock.gateway().start().await;
+    let north = MockSite::enrol(&centre, "north").await;
+    north.reading(&centre, "pump", "flow").await.expect(204);
+    let settings = json!({"devices": {"north:device:pump": {"values": {"flow": {"maxAge": "20s"}}}}});
+    centre.put("/tidegate/v1/site", &settings).await.expect(200);
+    let alarms = ["tidegate_Problem_input zigbee", "tidegate_Problems"]
+        .map(|kind| json!({"type": kind, "text": "At the site", "severity": "MAJOR"}));
+    north.data(&centre, "gateway", "alarms", &alarms).await.expect(204);
+    eventually("the centre's alarm", async || {
+        north.heartbeat(&centre).await.expect(204);
+        clock.advance(60_000);
+        tokio::time::sleep(STEP_INTERVAL).await;
+        centre.get("/alarm/alarms?resolved=false").await.text().contains("No recent reading of flow").then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]

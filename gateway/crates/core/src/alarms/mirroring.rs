@@ -122,9 +122,7 @@ impl AlarmTransaction<'_> {
             _ => is_current || open.as_ref().is_some_and(|open| times.contains(&open.first_occurrence_ms)),
         };
         if ends_copy {
-            let values = vec![Value::Int(slot.0.cast_signed()), Value::Text(slot.1.to_string())];
-            let sql = "DELETE FROM site_alarm WHERE device = ? AND type = ?";
-            self.request.change.statements.push(Statement { sql, values });
+            self.request.change.statements.push(delete_statement(slot.0, &slot.1));
             let is_own = |open: &Alarm| known.as_ref().is_none_or(|known| known.alarm.cast_unsigned() == open.id);
             if open.as_ref().is_some_and(is_own) {
                 self.clear(slot.0, &slot.1).await?;
@@ -188,6 +186,11 @@ fn save_statement((device, kind): &(u64, Box<str>), site: u64, row: &MirroredAla
     Statement { sql, values }
 }
 
+fn delete_statement(device: u64, kind: &str) -> Statement {
+    let values = vec![Value::Int(device.cast_signed()), Value::Text(kind.to_owned())];
+    Statement { sql: "DELETE FROM site_alarm WHERE device = ? AND type = ?", values }
+}
+
 /// An alarm that a site has raised and not cleared.
 pub struct SiteAlarm {
     /// The central id of its device.
@@ -231,6 +234,11 @@ impl SiteAlarm {
             vec![Value::Int(id.cast_signed()), Value::Int(self.device.cast_signed()), Value::Text(self.kind.clone())];
         transaction.request.change.statements.push(Statement { sql, values });
         transaction.submit().await
+    }
+
+    /// If the copy has been deleted: the statement after which the alarm counts as new when the site sends it again.
+    pub fn forget_if_deleted(&self) -> Option<Statement> {
+        self.central_status.is_none().then(|| delete_statement(self.device, &self.kind))
     }
 
     /// The status that a user has given the copy, if the site's alarm does not have it yet.

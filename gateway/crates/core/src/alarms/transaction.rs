@@ -55,7 +55,7 @@ pub struct AlarmTransaction<'a> {
     pub(crate) request: PipelineRequest,
     /// Dropped once the request is queued, or else after the request.
     pub(crate) order_guard: Option<Box<dyn Send + Sync>>,
-    /// The devices whose alarms a client acknowledges or clears.
+    /// The devices whose alarms a client acknowledges, clears or deletes.
     handled_devices: BTreeSet<u64>,
     /// The types of the alarms that a client acknowledges.
     acknowledged: Vec<Box<str>>,
@@ -66,11 +66,13 @@ pub struct AlarmTransaction<'a> {
 }
 
 /// A committed change of a device's alarms.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub struct AlarmChange {
+    /// The tenant of the device.
+    pub tenant: Tenant,
     /// The id of the device.
     pub device: u64,
-    /// Whether a client has acknowledged or cleared one.
+    /// Whether a client has acknowledged, cleared or deleted one.
     pub is_by_client: bool,
 }
 
@@ -238,6 +240,7 @@ impl<'a> AlarmTransaction<'a> {
         self.adjust_counts(Some(alarm), None);
         self.deleted.push(alarm.id);
         if alarm.is_open() {
+            self.handled_devices.insert(alarm.source);
             self.cleared.push((alarm.source, alarm.kind.clone()));
         }
         let times = alarm.first_occurrence_ms..=alarm.first_occurrence_ms;
@@ -309,7 +312,7 @@ impl<'a> AlarmTransaction<'a> {
         for device in self.changed_devices {
             let is_by_client = self.handled_devices.contains(&device);
             // Only gateways with a link have receivers.
-            let _ = self.app.alarm_changes.send(AlarmChange { device, is_by_client });
+            let _ = self.app.alarm_changes.send(AlarmChange { tenant: self.tenant.clone(), device, is_by_client });
         }
         Ok(())
     }

@@ -19,8 +19,10 @@ pub struct DeviceConnections {
 pub enum UnreachableCause {
     /// The site delivers no current values, so nothing is known about the device.
     SiteUnavailable,
-    /// The site no longer has the device.
+    /// The site has deleted the device, or no longer sends it.
     Withdrawn,
+    /// The site knows nothing of the device, as after its restore or replacement.
+    Lost,
 }
 
 /// Counts as a connection of a device until it is dropped.

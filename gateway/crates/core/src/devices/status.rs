@@ -113,7 +113,7 @@ pub async fn offline_ids(app: &App, tenant: &Tenant) -> sqlx::Result<BTreeSet<u6
 }
 
 /// Returns those of the devices that are known to be offline.
-pub(crate) async fn offline_among(app: &App, devices: &[u64]) -> sqlx::Result<BTreeSet<u64>> {
+pub async fn offline_among(app: &App, devices: &[u64]) -> sqlx::Result<BTreeSet<u64>> {
     let mut offline = BTreeSet::new();
     for devices in devices.chunks(DEVICES_PER_READ) {
         let reported = reported_online(app, devices).await?;

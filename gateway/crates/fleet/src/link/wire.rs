@@ -1,6 +1,6 @@
 //! The requests of the link. Gateways of different versions exchange them, so fields may only be added.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use hyper::HeaderMap;
@@ -22,8 +22,11 @@ pub(super) const SPLIT_BYTES: usize = 128 << 10;
 
 /// The open alarms that one comparison can list.
 pub(super) const MAX_OPEN_ALARMS: usize = 10_000;
-/// The version of the link since Tidegate 0.5.0. A site refuses a centre with a lower one.
-pub(super) const LINK_VERSION: u32 = 2;
+/// The version of the link in Tidegate 0.5.0. A site refuses a centre with a lower one.
+pub(super) const MIN_LINK_VERSION: u32 = 2;
+/// The version that has added [`LinkRequest::Inventory`].
+pub(super) const INVENTORY_VERSION: u32 = 3;
+pub(super) const LINK_VERSION: u32 = INVENTORY_VERSION;
 
 /// The body of a 412 response. A site gets it on first contact, and after each restart of the centre.
 #[derive(Default, Serialize, Deserialize)]
@@ -78,6 +81,8 @@ pub(super) enum LinkRequest {
     Devices(Vec<DeviceProfile>),
     /// The addresses of all devices. The others are offline, and can no longer be set. Ignored while the key is shared.
     Existing(Vec<String>),
+    /// Like `Existing`, with the addresses that the site has removed on purpose. It has lost any further devices.
+    Inventory { existing: Vec<String>, removed: BTreeSet<String> },
     /// If the site accepts revisions, the response is an optional [`RevisionOffer`](crate::rollouts::RevisionOffer).
     Report { heartbeat_seconds: u32, report: Box<SiteHealth> },
     /// The response is a [`PollResponse`].

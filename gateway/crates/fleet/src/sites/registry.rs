@@ -9,6 +9,7 @@ use parking_lot::RwLock;
 use serde_json::json;
 use tidegate_base::message::Tenant;
 use tidegate_core::App;
+use tidegate_core::devices::connections::UnreachableCause;
 use tidegate_core::error::ApiError;
 use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_server::http::caller::Caller;
@@ -78,13 +79,14 @@ impl Sites {
             self.insert(site.clone());
             by_id.insert(id, site);
         }
-        // The first profile sets `address`, and `body` is emptied when the site no longer has the device.
-        let query = sqlx::query_as("SELECT device, site, address != '' AND body = '' FROM site_device");
-        let devices: Vec<(u64, u64, bool)> = query.fetch_all(&self.app.store).await?;
-        for (device, site, is_withdrawn) in devices {
+        // The first profile sets `address`, and `body` is replaced when the site no longer has the device.
+        let query = sqlx::query_as("SELECT device, site, address != '' AND body = '', body = 'lost' FROM site_device");
+        let devices: Vec<(u64, u64, bool, bool)> = query.fetch_all(&self.app.store).await?;
+        for (device, site, is_removed, is_lost) in devices {
             if let Some(site) = by_id.get(&site) {
-                if is_withdrawn {
-                    site.record.lock().withdrawn.insert(device);
+                if is_removed || is_lost {
+                    let cause = if is_lost { UnreachableCause::Lost } else { UnreachableCause::Withdrawn };
+                    site.record.lock().withdrawn.insert(device, cause);
                 }
                 self.index_device(site, device);
             }
@@ -124,7 +126,7 @@ impl Sites {
         for device in record.devices.extract_if(.., is_deleted) {
             self.forget_device(device);
         }
-        record.withdrawn.retain(|device| !is_deleted(device));
+        record.withdrawn.retain(|device, _| !is_deleted(device));
         record.devices.iter().copied().collect()
     }
 
@@ -152,29 +154,45 @@ impl Sites {
     }
 
     /// Marks the described devices that are not in `existing` as offline and no longer settable. Their history stays.
-    pub(crate) async fn withdraw_others(&self, site: &Site, existing: &BTreeSet<u64>) -> Result<(), ApiError> {
+    /// If the site has listed the addresses that it has `removed`, the others are lost, unless they were removed before.
+    pub(crate) async fn withdraw_others(
+        &self,
+        site: &Site,
+        existing: &BTreeSet<u64>,
+        removed: Option<&BTreeSet<String>>,
+    ) -> Result<(), ApiError> {
         let mut others = self.devices_of(site);
         others.retain(|device| !existing.contains(device));
         if others.is_empty() {
             return Ok(());
         }
-        let others = json!(others).to_string();
-        let sql = "SELECT device FROM site_device WHERE address != '' AND device IN (SELECT value FROM json_each(?))";
-        let described: BTreeSet<u64> =
-            sqlx::query_scalar(sql).bind(&others).fetch_all(&self.app.store).await?.into_iter().collect();
+        let sql = "SELECT device, address, body = '' FROM site_device
+                   WHERE address != '' AND device IN (SELECT value FROM json_each(?))";
+        let described: Vec<(u64, String, bool)> =
+            sqlx::query_as(sql).bind(json!(others).to_string()).fetch_all(&self.app.store).await?;
+        let mut lost = Vec::new();
         {
             let mut record = site.record.lock();
-            record.withdrawn.extend(&described);
-            record.update_reachability(&described, &self.app);
+            for (device, address, was_removed) in described {
+                let mut cause = UnreachableCause::Withdrawn;
+                if !was_removed && removed.is_some_and(|removed| !removed.contains(&address)) {
+                    cause = UnreachableCause::Lost;
+                    lost.push(device);
+                }
+                record.withdrawn.insert(device, cause);
+            }
+            record.update_reachability(&others, &self.app);
         }
-        let sql = "UPDATE site_device SET body = '' WHERE body != '' AND device IN (SELECT value FROM json_each(?))";
-        Ok(self.app.writer.commit_bookkeeping(vec![Statement { sql, values: vec![Value::Text(others)] }]).await?)
+        let sql = "UPDATE site_device SET body = iif(device IN (SELECT value FROM json_each(?1)), 'lost', '')
+                   WHERE body != '' AND device IN (SELECT value FROM json_each(?2))";
+        let values = [lost, others].map(|devices| Value::Text(json!(devices).to_string())).into();
+        Ok(self.app.writer.commit_bookkeeping(vec![Statement { sql, values }]).await?)
     }
 
     /// Call this when the site describes a device, which ends its withdrawal.
     pub(crate) fn confirm_device(&self, site: &Site, device: u64) {
         let mut record = site.record.lock();
-        if record.withdrawn.remove(&device) {
+        if record.withdrawn.remove(&device).is_some() {
             record.update_reachability([&device], &self.app);
         }
     }

@@ -1,6 +1,6 @@
 //! What the centre keeps in memory about one site.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use jiff::tz::TimeZone;
@@ -49,7 +49,7 @@ pub(super) struct SiteRecord {
     /// Can include devices that users have deleted.
     pub(super) devices: BTreeSet<u64>,
     /// The devices that the site has described, but no longer has.
-    pub(super) withdrawn: BTreeSet<u64>,
+    pub(super) withdrawn: BTreeMap<u64, UnreachableCause>,
     pub(super) snapshot: SiteSnapshot,
     /// Whether the snapshot has a change that should not wait for the hourly save.
     pub(super) needs_save: bool,
@@ -137,11 +137,8 @@ impl SiteRecord {
     /// Marks devices as offline while the site delivers no current values, or after it has withdrawn them.
     pub(super) fn update_reachability<'a>(&self, devices: impl IntoIterator<Item = &'a u64>, app: &App) {
         for device in devices {
-            let cause = if self.withdrawn.contains(device) {
-                Some(UnreachableCause::Withdrawn)
-            } else {
-                (!self.has_current_values()).then_some(UnreachableCause::SiteUnavailable)
-            };
+            let of_site = (!self.has_current_values()).then_some(UnreachableCause::SiteUnavailable);
+            let cause = self.withdrawn.get(device).copied().or(of_site);
             app.device_connections.set_unreachable_cause(*device, cause);
         }
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tidegate_base::reading::Quality;
 use tidegate_base::time::duration;
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_plugin::DeviceValue;
@@ -15,7 +16,7 @@ use super::input::WrongClock;
 use super::instance::Instance;
 use super::reconciler::DesiredStatus;
 use super::values::{MINUTE_MS, Row};
-use crate::spec::{Action, Name, Rule, Trigger, ValueSource};
+use crate::spec::{Action, Name, Rule, Trigger, ValueRef, ValueSource};
 
 /// How long a rule shows that it has dropped or held up something.
 const INCIDENT_DISPLAY_MS: i64 = 15 * MINUTE_MS;
@@ -133,6 +134,13 @@ impl TimerStatus {
     }
 }
 
+/// Whether values that have gone bad or too old count as problems of a rule.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outages {
+    Included,
+    Ignored,
+}
+
 impl RuleEngine {
     /// Lists up to `max_instances` instances, those that need attention first.
     pub(crate) fn status(&self, rule: &str, now_ms: i64, max_instances: usize) -> Option<RuleSummary> {
@@ -151,7 +159,7 @@ impl RuleEngine {
         let listed = ranked.iter().take(max_instances);
         Some(RuleSummary {
             state: ranked.first().map_or(RuleState::Unknown, |(state, _)| *state).into(),
-            problem: self.problem_of(running, now_ms).or_else(|| self.site_problem_of(running, now_ms)),
+            problem: self.any_problem_of(running, Outages::Included, now_ms),
             instance_count: ranked.len(),
             active_count: instances().filter(|instance| instance.state.is_active).count(),
             next_timer: instances().filter_map(|instance| next_timer(instance)).min().map(TimerStatus::new),
@@ -163,7 +171,9 @@ impl RuleEngine {
 
     /// The rules that have a problem, sorted by name.
     pub(crate) fn problems(&self, now_ms: i64) -> Vec<(Name, String)> {
-        let problem = |running: &RunningRule| Some((running.rule.name.clone(), self.problem_of(running, now_ms)?));
+        let problem = |running: &RunningRule| {
+            Some((running.rule.name.clone(), self.problem_of(running, Outages::Included, now_ms)?))
+        };
         let mut problems: Vec<_> = self.rules.values().filter_map(problem).collect();
         problems.sort();
         problems
@@ -184,8 +194,37 @@ impl RuleEngine {
         self.environment.reconciler.has_command_alarm(rule)
     }
 
+    /// The values that have gone bad or too old for a rule. Empty if the rule has any other problem.
+    pub(crate) fn lost_readings(&self, rule: &str, now_ms: i64) -> Vec<(ValueRef, Quality)> {
+        let Some(running) = self.rules.get(rule) else { return Vec::new() };
+        let rule = &*running.rule;
+        if matches!(rule.trigger, Trigger::Silence { .. })
+            || self.any_problem_of(running, Outages::Ignored, now_ms).is_some()
+        {
+            return Vec::new();
+        }
+        let mut lost = Vec::new();
+        for instance in running.instances.values() {
+            for (index, (source, quality)) in rule.sources.iter().zip(instance.values.qualities()).enumerate() {
+                let ages = instance.values.age_ms(index, now_ms).zip(source.max_age_ms);
+                let is_too_old = ages.is_some_and(|(age_ms, max_age_ms)| age_ms > max_age_ms);
+                let quality = match quality {
+                    Quality::Good if is_too_old && matches!(rule.trigger, Trigger::Condition) => Quality::Stale,
+                    Quality::Good => continue,
+                    bad => bad,
+                };
+                lost.push((source.address.for_instance(&instance.name), quality));
+            }
+        }
+        lost
+    }
+
+    fn any_problem_of(&self, running: &RunningRule, outages: Outages, now_ms: i64) -> Option<String> {
+        self.problem_of(running, outages, now_ms).or_else(|| self.site_problem_of(running, outages, now_ms))
+    }
+
     /// What is wrong with the rule's sensors and equipment, although the rule does what it should.
-    fn site_problem_of(&self, running: &RunningRule, now_ms: i64) -> Option<String> {
+    fn site_problem_of(&self, running: &RunningRule, outages: Outages, now_ms: i64) -> Option<String> {
         let rule = &*running.rule;
         let changed_target = |instance: &Instance| {
             let target = self.environment.reconciler.lasting_change(&key_of(rule, instance), now_ms);
@@ -195,14 +234,15 @@ impl RuleEngine {
             ))
         };
         let problems = running.instances.values().filter_map(|instance| {
-            let text = outage_problem(rule, instance).or_else(|| undecided_problem(rule, instance, now_ms));
+            let text =
+                outage_problem(rule, instance, outages).or_else(|| undecided_problem(rule, instance, outages, now_ms));
             let text = text.or_else(|| changed_target(instance));
             Some(with_instance(instance, text.or_else(|| clock_problem(instance))?))
         });
         problems.min()
     }
 
-    fn problem_of(&self, running: &RunningRule, now_ms: i64) -> Option<String> {
+    fn problem_of(&self, running: &RunningRule, outages: Outages, now_ms: i64) -> Option<String> {
         let is_recent = |time_ms: i64| (now_ms - time_ms).abs() < INCIDENT_DISPLAY_MS;
         if running.rule.needs_location() && !self.environment.calendar.has_location() {
             return Some("needs the site's latitude and longitude".to_owned());
@@ -218,7 +258,7 @@ impl RuleEngine {
         let problems = running.instances.values().filter_map(|instance| {
             let incident = instance.incident.as_ref().filter(|(time_ms, _)| is_recent(*time_ms));
             let text = instance.fault.as_ref().or(incident.map(|(_, text)| text)).cloned();
-            let text = text.or_else(|| outage_problem(&running.rule, instance).filter(|_| !is_survey));
+            let text = text.or_else(|| outage_problem(&running.rule, instance, outages).filter(|_| !is_survey));
             let text = text.or_else(|| lost_value_problem(&running.rule, instance));
             let text = text.or_else(|| counter_problem(instance));
             let text =
@@ -236,9 +276,11 @@ fn unavailable_values<'a>(rule: &'a Rule, instance: &'a Instance) -> impl Iterat
 }
 
 /// A `silent` rule is there to notice such a value.
-fn outage_problem(rule: &Rule, instance: &Instance) -> Option<String> {
-    let (source, quality) =
-        instance.values.first_bad_value(rule).filter(|_| !matches!(rule.trigger, Trigger::Silence { .. }))?;
+fn outage_problem(rule: &Rule, instance: &Instance, outages: Outages) -> Option<String> {
+    if outages == Outages::Ignored || matches!(rule.trigger, Trigger::Silence { .. }) {
+        return None;
+    }
+    let (source, quality) = instance.values.first_bad_value(rule)?;
     let value = source.address.for_instance(&instance.name);
     let effect = if source.is_daily() { "its total stands still" } else { "the rule cannot decide" };
     Some(format!("{value} is {quality}, so {effect}; check the sensor"))
@@ -265,13 +307,13 @@ fn with_instance(instance: &Instance, text: String) -> String {
 }
 
 /// A rule that needs a value to decide has not had it for its `maxAge`, or has never had it.
-fn undecided_problem(rule: &Rule, instance: &Instance, now_ms: i64) -> Option<String> {
+fn undecided_problem(rule: &Rule, instance: &Instance, outages: Outages, now_ms: i64) -> Option<String> {
     if !matches!(rule.trigger, Trigger::Condition) {
         return None;
     }
     let reason = |(index, source): (usize, &ValueSource)| {
         let reason = match instance.values.age_ms(index, now_ms) {
-            Some(age_ms) if age_ms > source.max_age_ms? => "has no recent reading",
+            Some(age_ms) if outages == Outages::Included && age_ms > source.max_age_ms? => "has no recent reading",
             // A device that has only some of the values with `*` is not meant by the rule.
             None if !source.address.is_wildcard()
                 && now_ms - instance.started_ms > source.max_age_ms.unwrap_or(FIRST_READING_TIMEOUT_MS) =>

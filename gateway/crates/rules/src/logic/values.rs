@@ -225,9 +225,13 @@ impl LatestValues {
         self.0.iter().map(|slot| slot.unavailable_ms.is_some())
     }
 
+    pub(super) fn qualities(&self) -> impl Iterator<Item = Quality> {
+        self.0.iter().map(Slot::quality)
+    }
+
     /// The first value that is not good, with its quality.
     pub(super) fn first_bad_value<'a>(&self, rule: &'a Rule) -> Option<(&'a ValueSource, Quality)> {
-        rule.sources.iter().zip(self.0.iter().map(Slot::quality)).find(|(_, quality)| *quality != Quality::Good)
+        rule.sources.iter().zip(self.qualities()).find(|(_, quality)| *quality != Quality::Good)
     }
 
     pub(super) fn row(&self, rule: &Rule, totals: &[DailyTotal], calendar: &Calendar, now_ms: i64) -> Row {

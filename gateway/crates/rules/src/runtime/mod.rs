@@ -55,5 +55,5 @@ pub use self::firings::{ActionRecord, FiringRecord};
 pub use self::manual_run::RuleRun;
 pub use self::registry::Rules;
 pub use self::route_loss::SecuredTargets;
-pub use self::status::RuleStatus;
+pub use self::status::{LostReading, ProblemCause, RuleStatus};
 pub use crate::logic::{DesiredStatus, InstanceStatus, RuleSummary, TimerStatus};

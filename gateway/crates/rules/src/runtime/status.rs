@@ -1,12 +1,13 @@
 //! What rules show of themselves: their states, timers, problems and last firings.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::message::Tenant;
+use tidegate_base::reading::Quality;
 use tidegate_core::error::ApiError;
 use tidegate_server::http::problem::Problem;
 use tokio::sync::MutexGuard;
@@ -19,7 +20,7 @@ use super::registry::Rules;
 use super::rule_set::Definition;
 use super::tenant::{StepState, TenantRules};
 use crate::logic::{DesiredStatus, RuleState, RuleSummary};
-use crate::spec::{ActionKind, Name, Rule, SafeState, Trigger};
+use crate::spec::{ActionKind, Name, Rule, SafeState, Trigger, ValueRef};
 
 const MAX_LISTED_INSTANCES: usize = 100;
 /// A step can wait for a disk that hangs, which is when users need an answer most.
@@ -51,6 +52,24 @@ pub struct RuleStatus {
     /// Newest first.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub firings: Option<Vec<FiringRecord>>,
+}
+
+/// A cause of a rule's problem that lies outside the rule.
+pub enum ProblemCause {
+    /// The rule has the alarm for a failed `set`.
+    FailedCommand,
+    /// The rule only lacks these readings.
+    LostReadings(Vec<LostReading>),
+}
+
+/// A value that a rule has had, and can no longer use.
+pub struct LostReading {
+    /// The address of its device, as the rule has it.
+    pub device: String,
+    /// The name of the value.
+    pub value: String,
+    /// A value beyond the rule's `maxAge` is stale.
+    pub quality: Quality,
 }
 
 /// A tenant's rules between two steps.
@@ -242,11 +261,33 @@ impl Rules {
         problems
     }
 
-    /// Those of the named rules that have the alarm for a failed `set`.
-    pub async fn with_command_alarms(&self, tenant: &Tenant, mut names: Vec<String>) -> Vec<String> {
-        let Some(rules) = self.of_tenant(tenant).filter(|_| !names.is_empty()) else { return Vec::new() };
+    /// The rules whose problems all have a cause that can raise its own alarm, by name.
+    pub async fn problem_causes(&self, tenant: &Tenant) -> Vec<(String, ProblemCause)> {
+        let Some(rules) = self.of_tenant(tenant) else { return Vec::new() };
         let snapshot = Snapshot::take(&rules).await;
-        names.retain(|name| snapshot.live().is_some_and(|live| live.engine.has_command_alarm(name)));
-        names
+        let Some(live) = snapshot.live() else { return Vec::new() };
+        let orphaned = snapshot.orphaned_problems();
+        let set = rules.committed();
+        let names: BTreeSet<&str> =
+            set.definitions.keys().map(|name| &**name).chain(orphaned.keys().map(|name| &**name)).collect();
+        let cause_of = |name: &str| {
+            if live.engine.has_command_alarm(name) {
+                return Some(ProblemCause::FailedCommand);
+            }
+            if live.failed_actions.contains_key(name)
+                || snapshot.refused_leases.contains_key(name)
+                || orphaned.contains_key(name)
+            {
+                return None;
+            }
+            let readings = live.engine.lost_readings(name, snapshot.now_ms);
+            let to_reading = |(address, quality): (ValueRef, Quality)| LostReading {
+                device: address.device.to_string(),
+                value: address.value.to_string(),
+                quality,
+            };
+            (!readings.is_empty()).then(|| ProblemCause::LostReadings(readings.into_iter().map(to_reading).collect()))
+        };
+        names.into_iter().filter_map(|name| Some((name.to_owned(), cause_of(name)?))).collect()
     }
 }

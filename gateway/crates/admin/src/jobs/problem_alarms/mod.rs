@@ -7,7 +7,8 @@
 //!
 //! A check only reads, so nothing is written while the problems stay the same. Full topics, rules that cannot set a
 //! value, and devices that miss their required interval have alarms that do not depend on the setting, and get no
-//! second one. Each check reads which alarms are still open, so one that a user has cleared returns.
+//! second one. Nor does a rule whose sensor has failed. Each check reads which alarms are still open, so one that a user
+//! has cleared returns.
 
 mod debounce;
 mod observation;
@@ -15,6 +16,7 @@ mod planner;
 #[cfg(test)]
 mod planner_tests;
 mod problem;
+mod rule_problems;
 mod site_precedence;
 mod storage;
 mod texts;
@@ -151,7 +153,7 @@ impl ProblemJob {
         } else {
             observe_sites(&self.app, tenant)
         };
-        let site_reports = load_site_reports(&self.app, tenant, &observation.problems).await?;
+        let site_reports = load_site_reports(&self.app, tenant, &observation).await?;
         monitor.site_precedence.filter(&mut observation.problems, site_reports, monitor.planner.open_alarms(), now_ms);
         let elapsed_ms = i64::try_from(started.elapsed().as_millis()).unwrap_or(i64::MAX);
         let interval_ms = elapsed_ms.saturating_mul(CHECK_INTERVAL_FACTOR);

@@ -5,9 +5,8 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use tidegate_base::message::{Action, Tenant};
-use tidegate_base::problems::{Condition, ItemKind, Subject};
+use tidegate_base::problems::{Condition, Subject};
 use tidegate_base::reading::Quality;
-use tidegate_base::text::shorten;
 use tidegate_core::App;
 use tidegate_core::api::Api;
 use tidegate_core::current_values;
@@ -23,6 +22,7 @@ use tidegate_server::http::problem::Problem;
 
 use super::planner::OpenAlarms;
 use super::problem::{AlarmSubject, Cause, SiteProblem};
+use super::rule_problems;
 use crate::AdminState;
 use crate::api::topics::monitored_statistics;
 use crate::jobs::full_topic_alarms::topics_with_alarms;
@@ -33,12 +33,12 @@ use crate::monitoring::status::{
 
 /// An alarm stores the names of its values.
 const MAX_VALUES_PER_DEVICE: usize = 20;
-/// The subject is part of the alarm's type, whose length is limited.
-const MAX_SUBJECT_CHARS: usize = 100;
 
 /// The result of one check.
 pub(super) struct Observation {
     pub(super) problems: BTreeSet<SiteProblem>,
+    /// The problems of devices that only the `maxAge` of a rule shows.
+    pub(super) found_by_rules: BTreeSet<SiteProblem>,
     /// The outputs that send alarms, if all of them are failing or paused and no other consumer reads alarms.
     pub(super) blocked_outputs: BTreeSet<AlarmSubject>,
 }
@@ -54,17 +54,12 @@ pub(super) async fn observe(
     let (state, own_tenant) = (app.clone(), tenant.clone());
     let check = tokio::task::spawn_blocking(move || observe_status(&state, &own_tenant, shared, &full_topics));
     let mut observation = check.await.map_err(|_| Problem::internal("failed to collect the status"))?;
-    // Ending an alarm that came first would be a false all-clear.
-    let rule_name = |problem: &SiteProblem| match &problem.subject {
-        AlarmSubject::Part(Subject::Item(ItemKind::Rule, name)) => Some(name.clone()),
-        _ => None,
-    };
-    let names =
-        app.rules.with_command_alarms(tenant, observation.problems.iter().filter_map(rule_name).collect()).await;
-    let rules: BTreeSet<_> = names.into_iter().map(|name| part(Subject::Item(ItemKind::Rule, name))).collect();
-    observation.problems.retain(|problem| !rules.contains(&problem.subject) || open.reports(problem));
     observation.problems.extend(device_problems(app, tenant).await?);
     observation.problems.extend(still_stale(app, tenant, open).await?);
+    observation.found_by_rules = rule_problems::attribute(app, tenant, &mut observation.problems, open).await?;
+    // A device that its site has deleted is offline on purpose.
+    let is_withdrawn = |id| app.device_connections.unreachable_cause(id) == Some(UnreachableCause::Withdrawn);
+    observation.problems.retain(|problem| !problem.subject.device().is_some_and(is_withdrawn));
     // A silent site or hub has one alarm. Nothing is known about its devices, so their alarms neither begin nor end.
     let mut behind_hubs = HashSet::new();
     for input in app.inputs.list(Some(tenant)) {
@@ -88,21 +83,13 @@ pub(super) async fn observe(
 /// Like [`observe`], for a central gateway without the setting.
 pub(super) fn observe_sites(app: &AdminState, tenant: &Tenant) -> Observation {
     let problems = app.sites.statuses().into_iter().filter_map(|site| {
-        Some(SiteProblem { subject: part(site_subject(&site)), cause: Cause::Status(site.problem()?) })
+        Some(SiteProblem { subject: AlarmSubject::part(site_subject(&site)), cause: Cause::Status(site.problem()?) })
     });
     let problems = problems.filter(|_| tenant.as_str() == DEFAULT_TENANT).collect();
     let topics = monitored_statistics(app, Some(tenant));
     let endpoints = EndpointHealth::collect(app, &topics);
-    Observation { problems, blocked_outputs: blocked_outputs(app, tenant, &topics, &endpoints) }
-}
-
-fn part(subject: Subject) -> AlarmSubject {
-    AlarmSubject::Part(match subject {
-        Subject::Item(kind, name) => {
-            Subject::item(kind, shorten(&name, MAX_SUBJECT_CHARS - kind.as_str().len() - " ".len()))
-        }
-        other => other,
-    })
+    let blocked_outputs = blocked_outputs(app, tenant, &topics, &endpoints);
+    Observation { problems, found_by_rules: BTreeSet::new(), blocked_outputs }
 }
 
 fn observe_status(
@@ -121,10 +108,11 @@ fn observe_status(
         let has_quota_alarm =
             subject == Subject::MissedPublications || (state == Condition::Filling && full_subjects.contains(&subject));
         if !has_quota_alarm {
-            problems.insert(SiteProblem { subject: part(subject), cause: Cause::Status(state) });
+            problems.insert(SiteProblem { subject: AlarmSubject::part(subject), cause: Cause::Status(state) });
         }
     }
-    Observation { problems, blocked_outputs: blocked_outputs(app, tenant, &topics, &endpoints) }
+    let blocked_outputs = blocked_outputs(app, tenant, &topics, &endpoints);
+    Observation { problems, found_by_rules: BTreeSet::new(), blocked_outputs }
 }
 
 fn blocked_outputs(
@@ -141,7 +129,7 @@ fn blocked_outputs(
     for topic in topics.iter().filter(|topic| alarm_topics.contains(&*topic.key.name)) {
         for consumer in &topic.consumers {
             if stalled.contains(&(&*topic.key, &*consumer.name)) {
-                blocked.insert(part(consumer_subject(&topic.key, &consumer.name)));
+                blocked.insert(AlarmSubject::part(consumer_subject(&topic.key, &consumer.name)));
             } else if consumer.clients > 0 {
                 return BTreeSet::new();
             }

@@ -2,6 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 use tidegate_base::problems::{Condition, Subject};
+use tidegate_base::text::shorten;
+
+/// The subject is part of the alarm's type, whose length is limited.
+const MAX_SUBJECT_CHARS: usize = 100;
 
 /// What has a problem. Each subject has at most one alarm.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -9,6 +13,24 @@ pub(super) enum AlarmSubject {
     /// An item of the status, such as `output influx`, or a section, such as `disk`.
     Part(Subject),
     Device(u64),
+}
+
+impl AlarmSubject {
+    pub(super) fn part(subject: Subject) -> Self {
+        Self::Part(match subject {
+            Subject::Item(kind, name) => {
+                Subject::item(kind, shorten(&name, MAX_SUBJECT_CHARS - kind.as_str().len() - " ".len()))
+            }
+            other => other,
+        })
+    }
+
+    pub(super) fn device(&self) -> Option<u64> {
+        match self {
+            Self::Device(id) => Some(*id),
+            Self::Part(_) => None,
+        }
+    }
 }
 
 /// What is wrong with a subject. An alarm stores its causes in this form.

@@ -11,7 +11,9 @@ use tidegate_base::problems::{Component, Condition, ItemKind, Subject};
 use tidegate_core::alarms::mirroring::SiteAlarm;
 use tidegate_core::alarms::unavailability;
 use tidegate_core::devices::connections::UnreachableCause;
+use tidegate_core::devices::status::offline_among;
 
+use super::observation::Observation;
 use super::planner::OpenAlarms;
 use super::problem::{AlarmSubject, Cause, SiteProblem};
 use super::storage::{DEVICE_TYPE, SUMMARY_TYPE, part_of_type};
@@ -23,13 +25,22 @@ const SITE_WAIT_MS: i64 = 120_000;
 /// For each problem that a site could report, whether it does.
 pub(super) type SiteReports = BTreeMap<SiteProblem, bool>;
 
+/// What decides whether an alarm that is not on a problem's device can stand for it.
+#[derive(Clone, Copy)]
+struct ProblemContext {
+    /// It comes from a setting or a rule of the centre, so the site may know nothing of it.
+    is_central: bool,
+    /// Its device is offline, even if only to sleep.
+    is_offline: bool,
+}
+
 pub(super) async fn load_site_reports(
     app: &AdminState,
     tenant: &Tenant,
-    problems: &BTreeSet<SiteProblem>,
+    observation: &Observation,
 ) -> sqlx::Result<SiteReports> {
     let mut by_site = BTreeMap::<u64, Vec<&SiteProblem>>::new();
-    for problem in problems {
+    for problem in &observation.problems {
         if let Some(site) = site_that_knows(app, tenant, problem) {
             by_site.entry(site).or_default().push(problem);
         }
@@ -37,8 +48,15 @@ pub(super) async fn load_site_reports(
     let mut reports = SiteReports::new();
     for (site, problems) in by_site {
         let alarms = SiteAlarm::load(&app.store, site).await?;
+        let devices = Vec::from_iter(problems.iter().filter_map(|problem| problem.subject.device()));
+        let offline = offline_among(app, &devices).await?;
         for problem in problems {
-            reports.insert(problem.clone(), alarms.iter().any(|alarm| covers(alarm.device, &alarm.kind, problem)));
+            let context = ProblemContext {
+                is_central: observation.found_by_rules.contains(problem) || has_own_setting(app, tenant, problem),
+                is_offline: problem.subject.device().is_some_and(|device| offline.contains(&device)),
+            };
+            let is_reported = alarms.iter().any(|alarm| covers(alarm.device, &alarm.kind, problem, context));
+            reports.insert(problem.clone(), is_reported);
         }
     }
     Ok(reports)
@@ -48,8 +66,8 @@ pub(super) async fn load_site_reports(
 fn site_that_knows(app: &AdminState, tenant: &Tenant, problem: &SiteProblem) -> Option<u64> {
     let site = match (&problem.subject, &problem.cause) {
         (AlarmSubject::Device(id), _) => {
-            let is_withdrawn = app.device_connections.unreachable_cause(*id) == Some(UnreachableCause::Withdrawn);
-            app.sites.site_of(*id).filter(|_| !is_withdrawn)
+            let is_lost = app.device_connections.unreachable_cause(*id) == Some(UnreachableCause::Lost);
+            app.sites.site_of(*id).filter(|_| !is_lost)
         }
         (AlarmSubject::Part(Subject::Item(ItemKind::Site, name)), Cause::Status(Condition::Failing)) => {
             app.sites.list().into_iter().find(|site| *site.name == **name)
@@ -59,13 +77,26 @@ fn site_that_knows(app: &AdminState, tenant: &Tenant, problem: &SiteProblem) -> 
     site.filter(|site| site.tenant == *tenant).map(|site| site.id)
 }
 
+/// Whether the problem may come from a `maxAge` or a range that is set only here.
+fn has_own_setting(app: &AdminState, tenant: &Tenant, problem: &SiteProblem) -> bool {
+    let Some(device) = problem.subject.device() else { return false };
+    match &problem.cause {
+        Cause::Stale(name) => app.device_settings.of_value(tenant, device, name).max_age_ms.is_some(),
+        Cause::Unavailable(name) => app.device_settings.of_value(tenant, device, name).has_range(),
+        Cause::Status(_) | Cause::Offline => false,
+    }
+}
+
 /// Whether a site's alarm of the type `kind` on `device` stands for the problem.
-fn covers(device: u64, kind: &str, problem: &SiteProblem) -> bool {
+fn covers(device: u64, kind: &str, problem: &SiteProblem, context: ProblemContext) -> bool {
     match (&problem.subject, part_of_type(kind)) {
-        (_, None) if kind == SUMMARY_TYPE => true,
+        (_, None) if kind == SUMMARY_TYPE => !context.is_central,
         (AlarmSubject::Device(id), None) => *id == device && [DEVICE_TYPE, unavailability::ALARM_TYPE].contains(&kind),
-        // The devices behind an offline hub share the alarm of its input. The centre does not know which they are.
-        (AlarmSubject::Device(_), Some(part)) => matches!(part, Subject::Item(ItemKind::Input, _)),
+        // The devices behind an offline hub share the alarm of its input. The centre does not know which they are, but the
+        // site has an alarm of its own for any other offline device.
+        (AlarmSubject::Device(_), Some(part)) => {
+            context.is_offline && matches!(part, Subject::Item(ItemKind::Input, _))
+        }
         (AlarmSubject::Part(_), part) => {
             matches!(part, Some(Subject::Component(Component::Gateway | Component::Disk)))
         }
@@ -111,6 +142,7 @@ mod tests {
     fn alarms_of_a_site_cover_the_problems_that_they_stand_for() {
         let subject = AlarmSubject::Part(Subject::item(ItemKind::Site, "north"));
         let problems = [offline(1), offline(2), SiteProblem { subject, cause: Cause::Status(Condition::Failing) }];
+        let context = ProblemContext { is_central: false, is_offline: true };
         for (kind, expected) in [
             ("tidegate_Problem", [true, false, false]),
             ("c8y_UnavailabilityAlarm", [true, false, false]),
@@ -120,8 +152,19 @@ mod tests {
             ("tidegate_Problem_output influx", [false; 3]),
             ("rule:warm", [false; 3]),
         ] {
-            assert_eq!(problems.each_ref().map(|problem| covers(1, kind, problem)), expected, "{kind}");
+            assert_eq!(problems.each_ref().map(|problem| covers(1, kind, problem, context)), expected, "{kind}");
         }
+    }
+
+    #[test]
+    fn alarms_for_other_things_hide_no_problem_that_only_the_centre_knows() {
+        let stale = SiteProblem { subject: AlarmSubject::Device(2), cause: Cause::Stale("t".into()) };
+        let of_site = ProblemContext { is_central: false, is_offline: false };
+        let central = ProblemContext { is_central: true, ..of_site };
+        assert!(!covers(1, "tidegate_Problem_input zigbee", &stale, of_site));
+        assert!(!covers(1, SUMMARY_TYPE, &stale, central));
+        assert!(covers(1, SUMMARY_TYPE, &stale, of_site));
+        assert!(covers(2, DEVICE_TYPE, &stale, central));
     }
 
     #[test]

@@ -102,8 +102,10 @@ impl Centre {
         let app = &self.sites.app;
         let mut acknowledged = Vec::new();
         let mut ended = Vec::new();
+        let mut deleted = Vec::new();
         for alarm in SiteAlarm::load(&app.store, site.id).await? {
             if open.contains(&alarm.key) {
+                deleted.extend(alarm.forget_if_deleted());
                 match alarm.pending_status() {
                     Some(status) if accepts_commands => acknowledged.push((alarm.key, status == CLEARED)),
                     // The site leaves an alarm out of `items` if it has not changed since the last comparison.
@@ -125,6 +127,11 @@ impl Centre {
         self.store_alarms(sender, ended).await?;
         progress.compared.alarms_id = queued;
         progress.compared.open_alarms = open;
+        // Only the site still has the content of a deleted copy. Any version of it sends all alarms in a new epoch.
+        if !deleted.is_empty() {
+            StoreAdmission::despite_faults().enter(app.writer.commit_bookkeeping(deleted)).await?;
+            link.begin_epoch();
+        }
         Ok(acknowledged)
     }
 

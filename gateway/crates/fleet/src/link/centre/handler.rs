@@ -83,6 +83,7 @@ fn parse(text: &[u8]) -> Result<LinkRequest, ApiError> {
         LinkRequest::Poll(poll) => ("open", poll.open.len(), MAX_OPEN_COMMANDS),
         LinkRequest::Results(results) => ("results", results.len(), MAX_OPEN_COMMANDS),
         LinkRequest::Existing(_)
+        | LinkRequest::Inventory { .. }
         | LinkRequest::Report { .. }
         | LinkRequest::Resume { .. }
         | LinkRequest::Fetch { .. } => return Ok(request),
@@ -126,12 +127,9 @@ impl Centre {
                 self.store_data(sender, &mut progress, &request).await?;
             }
             LinkRequest::Devices(profiles) => return Ok(ok(&self.store_profiles(sender, link, profiles).await?)),
-            LinkRequest::Existing(addresses) => {
-                // The list of one gateway says nothing about the devices of another.
-                if !self.is_key_shared(sender, link, None).await {
-                    let existing = addresses.iter().filter_map(|address| self.sites.find_device(&sender.site, address));
-                    self.sites.withdraw_others(&sender.site, &existing.collect()).await?;
-                }
+            LinkRequest::Existing(existing) => self.compare_devices(sender, link, &existing, None).await?,
+            LinkRequest::Inventory { existing, removed } => {
+                self.compare_devices(sender, link, &existing, Some(&removed)).await?;
             }
             LinkRequest::Report { heartbeat_seconds, report } => {
                 let report = report.within_limits();

@@ -29,7 +29,8 @@ const PROFILE_BYTES: usize = 16 << 10;
 const PROFILE_BYTES_PER_VALUE: usize = 512;
 const MAX_SHOWN_CHARS: usize = 64;
 
-/// The column `site_device.body`. It is empty for a device that the site has not described, or no longer has.
+/// The column `site_device.body`. It is empty for a device that the site has not described or has removed, and `lost`
+/// for one that the site has lost.
 #[derive(Serialize, Deserialize)]
 struct StoredProfile {
     /// The last update of the device. It is not repeated, so that a change at the centre stands.
@@ -154,6 +155,22 @@ impl Centre {
             }
         }
         Ok(refusals)
+    }
+
+    /// A site of version 0.5.0 does not say what it has `removed`. It is the authority, so nothing counts as lost then.
+    pub(super) async fn compare_devices(
+        &self,
+        sender: &SiteRequest,
+        link: &LinkState,
+        existing: &[String],
+        removed: Option<&BTreeSet<String>>,
+    ) -> Result<(), ApiError> {
+        // The list of one gateway says nothing about the devices of another.
+        if self.is_key_shared(sender, link, None).await {
+            return Ok(());
+        }
+        let existing = existing.iter().filter_map(|address| self.sites.find_device(&sender.site, address)).collect();
+        self.sites.withdraw_others(&sender.site, &existing, removed).await
     }
 
     async fn admit_profile(

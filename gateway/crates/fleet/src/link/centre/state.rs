@@ -88,7 +88,7 @@ impl Centre {
         Arc::new(Self { sites, rollouts, closing, links: Mutex::default() })
     }
 
-    /// Tells sites of acknowledged alarms and of roll-outs, until the listeners stop.
+    /// Tells sites of acknowledged and deleted alarms and of roll-outs, until the listeners stop.
     pub async fn announce_updates(self: Arc<Self>) {
         let mut rollouts = self.rollouts.changed.subscribe();
         self.sites.wait_for_first_site().await;
@@ -107,7 +107,7 @@ impl Centre {
                 },
             };
             for site in only_site.map_or_else(|| self.sites.list(), |site| vec![site]) {
-                self.link(&site).updates.send_modify(|count| *count = count.wrapping_add(1));
+                self.link(&site).announce_update();
             }
         }
     }
@@ -162,6 +162,17 @@ impl Centre {
 impl LinkState {
     pub(super) fn now_ms(&self) -> u64 {
         self.started.elapsed().as_millis().try_into().unwrap_or(u64::MAX)
+    }
+
+    /// Ends the site's held poll.
+    fn announce_update(&self) {
+        self.updates.send_modify(|count| *count = count.wrapping_add(1));
+    }
+
+    /// Makes the site send its state again, at once.
+    pub(super) fn begin_epoch(&self) {
+        *self.epoch.lock() = Epoch::new();
+        self.announce_update();
     }
 
     pub(super) fn record_described(&self, device: u64) {

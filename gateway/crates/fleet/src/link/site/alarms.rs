@@ -3,7 +3,7 @@
 //! While the queue keeps up, it delivers each change of an alarm. Otherwise the link compares the open alarms, so that
 //! they never wait behind readings. Copies of the output's plugins decide which ones the centre may see.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use serde_json::value::RawValue;
@@ -72,7 +72,23 @@ impl SiteLink {
 
     async fn next_change(&self, changes: &mut Receiver<AlarmChange>) {
         // An error means that changes were missed.
-        while changes.recv().await.is_ok_and(|change| !self.app.inventory.exists(&self.tenant, change.device)) {}
+        while let Ok(change) = changes.recv().await {
+            if change.tenant == self.tenant {
+                self.devices_with_alarms.lock().insert(change.device);
+                return;
+            }
+        }
+    }
+
+    /// Compares if a device that has had an alarm was deleted.
+    pub(super) async fn end_alarms_of_deleted_devices(&self) -> Result<(), ClientFailure> {
+        let is_deleted = |device: &u64| !self.app.inventory.exists(&self.tenant, *device);
+        let deleted: HashSet<u64> = self.devices_with_alarms.lock().iter().copied().filter(is_deleted).collect();
+        if !deleted.is_empty() {
+            self.compare_alarms().await?;
+            self.devices_with_alarms.lock().retain(|device| !deleted.contains(device));
+        }
+        Ok(())
     }
 
     /// Whether the queue has brought the centre up to date within its time. The deletion of an alarm is no message.
@@ -92,6 +108,7 @@ impl SiteLink {
             open_alarms(&self.app.store, &self.tenant, MAX_OPEN_ALARMS as u32).await.map_err(local_failure)?;
         let is_complete = alarms.len() < MAX_OPEN_ALARMS;
         alarms.retain(|alarm| self.app.inventory.exists(&self.tenant, alarm.source));
+        self.devices_with_alarms.lock().extend(alarms.iter().map(|alarm| alarm.source));
         let is_sent = |alarm: &&Alarm| sent.epoch == epoch && sent.open.get(&key_of(alarm)) == Some(*alarm);
         let changed: Vec<_> = alarms.iter().rev().filter(|alarm| !is_sent(alarm)).collect();
         let mut requests = Vec::new();

@@ -14,7 +14,7 @@ use tidegate_engine::writer::DEFERRED_INTERVAL;
 use tidegate_server::http::json_response::to_json;
 use tokio::time::Instant;
 
-use crate::link::wire::{Greeting, LINK_VERSION, LinkRequest, PATH, STAMP_HEADER, Stamp};
+use crate::link::wire::{Greeting, LinkRequest, MIN_LINK_VERSION, PATH, STAMP_HEADER, Stamp};
 
 /// A smaller body would not get shorter.
 const MIN_GZIP_BYTES: usize = 256;
@@ -30,11 +30,17 @@ pub(super) struct LinkClient {
     url: String,
     /// The stamp of a response, and when it arrived.
     reference: Mutex<Option<(Stamp, Instant)>>,
+    /// From the last greeting.
+    centre_version: Mutex<u32>,
 }
 
 impl LinkClient {
     pub(super) fn new(client: EndpointClient, base_url: &str) -> Self {
-        Self { client, url: format!("{base_url}{PATH}"), reference: Mutex::default() }
+        Self { client, url: format!("{base_url}{PATH}"), reference: Mutex::default(), centre_version: Mutex::default() }
+    }
+
+    pub(super) fn centre_version(&self) -> u32 {
+        *self.centre_version.lock()
     }
 
     pub(super) fn epoch(&self) -> Option<u64> {
@@ -101,9 +107,10 @@ impl LinkClient {
         let stamp = Stamp::from_headers(response.headers()).ok_or_else(not_a_centre)?;
         if is_ignored {
             let greeting: Greeting = serde_json::from_slice(response.body()).unwrap_or_default();
-            if greeting.version < LINK_VERSION {
+            if greeting.version < MIN_LINK_VERSION {
                 return Err(ClientFailure::new(ClientFailureKind::Refused, OUTDATED_CENTRE));
             }
+            *self.centre_version.lock() = greeting.version;
         }
         self.record_stamp(stamp);
         Ok((!is_ignored).then(|| response.into_body()))

@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::client::{local_failure, parse_response};
 use super::current_values::{derived_online, is_ready};
 use super::state::SiteLink;
-use crate::link::wire::{DeviceProfile, LinkRequest, Refusals};
+use crate::link::wire::{DeviceProfile, INVENTORY_VERSION, LinkRequest, Refusals};
 
 const MAX_DEVICES: u32 = 10_000;
 /// Few enough for the limit on the values of one read.
@@ -132,21 +132,33 @@ impl SiteLink {
             devices.retain(is_ready);
             self.send_changes(&devices, sent).await?;
         }
+        self.end_alarms_of_deleted_devices().await?;
         if !sent.has_sent_list || !sent.fingerprints.keys().all(|address| existing.contains(address)) {
-            // The alarms of a deleted device end without a message.
-            if sent.has_sent_list {
-                self.compare_alarms().await?;
-            }
             sent.has_sent_list = false;
-            sent.fingerprints.retain(|address, _| existing.contains(address));
+            let gone = sent.fingerprints.extract_if(|address, _| !existing.contains(address));
+            let gone = gone.map(|(address, _)| address).collect();
             // The centre would show the devices beyond the list as offline.
             if is_complete {
-                self.client.send(&LinkRequest::Existing(existing.iter().cloned().collect())).await?;
+                self.send_list(&existing, gone).await?;
             }
             sent.has_sent_list = true;
         }
         sent.refusals.retain(|address, _| existing.contains(address));
         Ok(items.try_into().unwrap_or(u32::MAX))
+    }
+
+    /// `removed` has the addresses that have gone since the last list.
+    async fn send_list(&self, existing: &BTreeSet<String>, mut removed: BTreeSet<String>) -> Result<(), ClientFailure> {
+        let addresses = existing.iter().cloned().collect();
+        let request = if self.client.centre_version() >= INVENTORY_VERSION {
+            // The saved addresses outlast an outage and a restart, but a restore takes them back with the devices.
+            let known = self.known_addresses().await.map_err(local_failure)?;
+            removed.extend(known.saved.values().filter(|address| !existing.contains(*address)).cloned());
+            LinkRequest::Inventory { existing: addresses, removed }
+        } else {
+            LinkRequest::Existing(addresses)
+        };
+        self.client.send(&request).await.map(drop)
     }
 
     async fn send_changes(&self, devices: &[DeviceStatus], sent: &mut SentDevices) -> Result<(), ClientFailure> {

@@ -49,6 +49,8 @@ pub(super) struct SiteLink {
     /// Held during a comparison, and while data is sent.
     pub(super) compared: tokio::sync::Mutex<ComparedState>,
     pub(super) alarms: tokio::sync::Mutex<SentAlarms>,
+    /// The devices that have had alarms. Deleting one of them ends its alarms without a message.
+    pub(super) devices_with_alarms: Mutex<HashSet<u64>>,
     pub(super) addresses: tokio::sync::Mutex<Option<KnownAddresses>>,
     /// Whether the centre has been out of reach since the last comparison.
     pub(super) has_had_outage: AtomicBool,
@@ -107,6 +109,7 @@ impl SiteLink {
             report_requested: Notify::new(),
             compared: tokio::sync::Mutex::default(),
             alarms: tokio::sync::Mutex::default(),
+            devices_with_alarms: Mutex::default(),
             addresses: tokio::sync::Mutex::default(),
             has_had_outage: AtomicBool::new(false),
             poll_error: Mutex::default(),
