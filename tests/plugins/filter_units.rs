@@ -1,5 +1,7 @@
 //! `threshold` and `deadband` compare in one unit, and a filter whose unit is ambiguous is refused.
 
+use std::fs;
+
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -58,6 +60,30 @@ async fn a_filter_keeps_its_unit_when_the_sensor_or_the_page_changes() {
         for value in expected {
             assert_eq!(consumer.receive().await.json()["t"]["t"]["value"], value, "{topic}");
         }
+    }
+}
+
+#[tokio::test]
+async fn an_export_keeps_the_reported_unit_on_a_new_gateway() {
+    let (old, new) = tokio::join!(Gateway::start(), Gateway::start());
+    let filters = json!([{"plugin": "threshold", "settings": {"value": "t", "above": 25}}]);
+    let mut site = json!({"subscriptions": {"warm": {"filters": filters}}});
+    old.put(SITE, &site).await.expect(200);
+    site["devices"] = json!({"porch": {"values": {"t": {"unit": "°F"}}}});
+    old.put(SITE, &site).await.expect(200);
+    new.put(SITE, &site).await.expect(422);
+
+    let (is_ok, export, errors) = old.run(&["export"], "");
+    assert!(is_ok && export.contains(r#"unit = "reported""#), "{export}{errors}");
+    for gateway in [&old, &new] {
+        fs::write(gateway.path("site.toml"), &export).unwrap();
+        let (is_ok, output, errors) = gateway.run(&["apply", "site.toml"], "");
+        assert!(is_ok, "{output}{errors}");
+    }
+    for (gateway, unit) in [(&old, Value::Null), (&new, json!("reported"))] {
+        let stored = gateway.get(SUBSCRIPTIONS).await.expect(200).json();
+        let settings = &stored["subscriptions"][0]["tidegate"]["filters"][0]["settings"];
+        assert_eq!((&settings["above"], &settings["unit"]), (&json!(25), &unit), "{stored}");
     }
 }
 

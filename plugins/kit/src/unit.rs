@@ -9,6 +9,9 @@ use crate::{Reading, StoredValue, ValuePointer};
 /// The gateway's function that converts a number from the first unit to the second, if that is possible.
 pub type Convert = fn(f64, &str, &str) -> Option<f64>;
 
+/// The `unit` that states the default.
+const REPORTED_UNIT: &str = "reported";
+
 /// The state of a source. Without a unit, its stored form is that of `value` alone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StateWithUnit<T> {
@@ -59,6 +62,7 @@ impl UnitConverter {
     /// Returns a message for the user if `unit` can have no effect.
     pub fn new(value: &ValuePointer, setting: Option<String>, convert: Convert) -> Result<Self, String> {
         let pointer = value.0.as_str().strip_suffix("/value").map(|series| format!("{series}/unit"));
+        let setting = setting.filter(|unit| unit != REPORTED_UNIT);
         match setting.as_deref() {
             Some("") => Err("`unit` must not be empty".to_owned()),
             Some(_) if pointer.is_none() => {

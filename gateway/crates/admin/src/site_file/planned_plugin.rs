@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 use serde_json::{Value, json};
 use tidegate_base::json::{compare_numbers, find_numbers, parse_tree};
 use tidegate_base::message::Tenant;
+use tidegate_core::subscriptions::filter_units::with_reported_unit;
 use tidegate_engine::plugin_registry::{PluginVersion, RegistryError};
 use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_input::mask_settings;
@@ -53,8 +54,11 @@ impl PlannedPluginRef {
 /// Settings with more values stay JSON text in an export, because a tree of them would take too much memory.
 const MAX_SETTINGS_NODES: usize = 2_000;
 
-/// Settings that TOML cannot represent exactly are written as JSON text.
+/// Settings that TOML cannot represent exactly are written as JSON text. A filter's default unit is written too, so
+/// that a new gateway accepts the export.
 pub(super) fn render_ref(label: &str, named: &PluginRef) -> Value {
+    let with_unit = with_reported_unit(named);
+    let named = with_unit.as_ref().unwrap_or(named);
     let (mut rendered, text) = (json!({"plugin": label}), named.settings.as_str());
     let has_exact_numbers = find_numbers(text).iter().all(|number| is_exact(number.text));
     match parse_tree(text, MAX_SETTINGS_NODES) {

@@ -1,7 +1,8 @@
 //! Refuses a new `threshold` or `deadband` whose numbers could be in another unit than its author means.
 //!
 //! Without the setting `unit`, these filters compare in the first unit that each source sends. That is right if all pages
-//! show that unit. A filter that is already stored is never refused, so it keeps its switching points.
+//! show that unit. A filter that is already stored is never refused, so it keeps its switching points, and an
+//! export gives it the unit `reported`, which states that default.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use serde_json::Value;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_base::units::Conversion;
-use tidegate_engine::subscription_extension::PluginRef;
+use tidegate_engine::subscription_extension::{PluginRef, PluginSettings};
 
 use super::subscription::Subscription;
 use crate::App;
@@ -66,8 +67,21 @@ impl FilterWithoutUnit {
             (None, Some(unit)) => (format!("is shown in {unit}, but may be reported in another unit"), unit),
             (None, None) => return Ok(None),
         };
-        Ok(Some(format!("{value} {reason}; name the unit of the filter's numbers, as in \"unit\": \"{unit}\"")))
+        Ok(Some(format!(
+            "{value} {reason}; name the unit of the filter's numbers, as in \"unit\": \"{unit}\", or use \
+             \"reported\" to compare in the unit that each device sends"
+        )))
     }
+}
+
+/// Returns the filter with the unit `reported`, if it compares a device's value and has no `unit`. Both mean the same, but
+/// only this form is never refused.
+pub fn with_reported_unit(filter: &PluginRef) -> Option<PluginRef> {
+    let settings = settings_without_unit(filter).filter(|settings| settings.get("unit").is_none())?;
+    value_name(settings["value"].as_str()?)?;
+    let fields = filter.settings.as_str().trim_end().strip_suffix('}')?;
+    let settings = PluginSettings::new(&format!(r#"{fields},"unit":"reported"}}"#)).ok()?;
+    Some(PluginRef { settings, ..filter.clone() })
 }
 
 /// The address of a subscription's only device, if it has one.
