@@ -57,6 +57,8 @@ enum Excuse {
 struct RuleMemory {
     exists: bool,
     call: Option<Call>,
+    /// Whether only the loss of the sensor has caused that call, and no reading.
+    is_call_for_lost_sensor: bool,
     /// A rule starts cleared without running `else`, so a thermostat calls for nothing before it has switched on.
     has_requested: bool,
     /// What the circuit's own rules have asked for last, unless another rule has since.
@@ -286,6 +288,7 @@ impl SafeStateCheck {
 
     fn read(&mut self, value: f64, is_backlog: bool, situation: &Situation<'_>) {
         let circuit = situation.circuit;
+        self.rule.is_call_for_lost_sensor = false;
         if !is_backlog {
             self.reading_ms = situation.true_ms;
         }
@@ -318,7 +321,8 @@ impl SafeStateCheck {
 
     /// The rule may act on such a reading or not, so the reading can end a call but not start one.
     fn read_late(&mut self, value: f64, situation: &Situation<'_>) {
-        let had_call = self.rule.call.is_some();
+        // The sensor is back. If this reading seems older than its predecessor, the rule decides by that one again.
+        let had_call = self.rule.call.is_some() && !self.rule.is_call_for_lost_sensor;
         self.read(value, true, situation);
         self.rule.call.take_if(|_| !had_call || (value == MIDDLE && situation.circuit.has_state()));
         self.silence_ms = 0;
@@ -402,6 +406,7 @@ impl SafeStateCheck {
         self.check_lease(situation)?;
         if sensor == SensorHealth::Lost && self.rule.exists && has_reading && !situation.circuit.has_max_age {
             if situation.circuit.declares_safety {
+                self.rule.is_call_for_lost_sensor |= self.rule.call.is_none();
                 self.rule.call = Some(Call { wait_ms: 0, is_held: true });
             }
             situation.coverage.count("check: a lost sensor is announced");
