@@ -92,7 +92,8 @@ pub struct RuleSpec {
     /// The branch whose `set` and `publish` actions give the safe state. Default: commands for "off" count as safe.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) safe: Option<Branch>,
-    /// What happens while the condition is unknown. Default: the branch in `safe`, or else `keep`.
+    /// What happens while the condition is unknown. Default: the branch in `safe`, or else the rule only switches off and
+    /// raises alarms.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) on_unknown: Option<OnUnknown>,
     /// The shortest time between two runs of `then`.
