@@ -30,15 +30,17 @@ async fn withdrawn_announcement_switches_off_and_the_rule_takes_over_once_it_is_
     wait_for_confirmation(&gateway, "heat").await;
 
     client.retain(CONFIG, "").await;
-    expect_message(&mut client, "down/heater", "OFF").await;
-    wait_for_rule(&gateway, "heat", "/problem", &json!("could not set heater/power")).await;
+    // The device may have missed the first message.
+    for _ in 0..2 {
+        expect_message(&mut client, "down/heater", "OFF").await;
+    }
     let device = gateway.get("/tidegate/v1/devices/heater").await.expect(200).json();
     assert!(device["settable"]["power"].is_null(), "{device}");
 
     client.retain(CONFIG, switch.to_string()).await;
     wait_until_settable(&gateway, "heater", "power").await;
     publish(&mut client, "up/heater", "OFF").await;
-    expect_message(&mut client, "down/heater", "ON").await;
+    while client.receive().await.payload != b"ON" {}
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use tidegate_core::App;
 use tidegate_core::devices::descriptions::{MAX_DESCRIBED_VALUES, forget_statement};
 use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_core::error::ApiError;
-use tidegate_plugin::{AnnouncedEntity, Confirmation, Settable};
+use tidegate_plugin::{AnnouncedEntity, Settable};
 use tidegate_store::{Statement, StoreError};
 
 use super::authorization::{Objection, approved_wildcards, authorize, check_wildcards};
@@ -316,10 +316,8 @@ impl<'a> CatalogEdit<'a> {
             let remaining = self.discovery.catalog.read().of_device(EntryState::Active, identity);
             let is_kept = |name: &str| remaining.iter().flat_map(|it| it.commands()).any(|(kept, _)| kept == name);
             for (name, command) in entry.commands().filter(|(name, _)| !is_kept(name)) {
-                // The input no longer reads the state that would confirm the command.
-                let confirmation = Confirmation::Sending;
-                let settable =
-                    Settable { name: name.to_owned(), confirmation, has_timer: false, ..command.settable.clone() };
+                // The input no longer reads the state that would confirm the command, so it is repeated while it can be.
+                let settable = Settable { name: name.to_owned(), has_timer: false, ..command.settable.clone() };
                 let served = Arc::new(entry.served_device(command));
                 withdrawn.push(WithdrawnCommand { device, served, settable, topic: Some(command.topic.clone()) });
             }

@@ -224,16 +224,15 @@ impl InstanceStep<'_> {
         let wanted =
             if !is_current && self.is_safe_branch_postponed() { !self.instance.state.is_active } else { wanted };
         let may_act = is_current || self.may_complete(wanted);
+        let may_change = may_act || (basis == Basis::Backlog && self.has_harmless_effect(Branch::of(wanted)));
         if wanted == self.instance.state.is_active {
             self.instance.state.reset_pending();
             if basis == Basis::Backlog {
                 self.resume_safe_actions();
             }
             self.reassert_at_threshold(is_current || basis == Basis::Backlog);
-        } else if may_act || (basis == Basis::Backlog && self.has_harmless_effect(Branch::of(wanted))) {
-            if !wanted || self.has_held_long_enough(is_reading) {
-                self.change_state(wanted, if may_act { Reach::All } else { Reach::Harmless });
-            }
+        } else if may_change && (!wanted || self.has_held_long_enough(is_reading)) {
+            self.change_state(wanted, if may_act { Reach::All } else { Reach::Harmless });
         }
         if may_act && !self.instance.state.is_postponed {
             // A controller cannot assume that its target starts in the cleared state.
