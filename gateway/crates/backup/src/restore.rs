@@ -162,12 +162,19 @@ impl StagedRestore {
     pub fn apply_revocations(&mut self) -> anyhow::Result<()> {
         let revocations = tidegate_store::apply_revocations(&self.database(), &self.replaced_database())
             .context("cannot keep revoked access out of the backup")?;
-        for (kind, names) in &revocations {
+        for (kind, names) in &revocations.names {
             self.notes.push(format!("{}: {}.", describe_revoked(*kind), names.join(", ")));
+        }
+        if revocations.is_incomplete {
+            self.notes.push(
+                "The replaced database is damaged, so access that was revoked after the backup may be valid again. Repeat \
+                 your later changes of users, passwords, roles, API clients, destinations and the keys of sites."
+                    .to_owned(),
+            );
         }
         let affects_logins =
             |kind| matches!(kind, RevokedAccess::User | RevokedAccess::Password | RevokedAccess::Roles);
-        if revocations.iter().any(|(kind, _)| affects_logins(*kind)) {
+        if revocations.names.iter().any(|(kind, _)| affects_logins(*kind)) {
             self.notes.push(
                 "If you cannot log in, or have no administrator left, stop the gateway and use `tidegate user password`, \
                  `update` or `create` with --data."
@@ -291,6 +298,14 @@ impl StagedRestore {
 
 fn describe_revoked(kind: RevokedAccess) -> &'static str {
     match kind {
+        RevokedAccess::Tenant => {
+            "These tenants were deleted after the backup. They are back with their inputs and rules, but without users; \
+             delete them again if you do not need them"
+        }
+        RevokedAccess::UnknownUserChange => {
+            "These users were changed after the backup, but an earlier restore has removed the changes. Set their \
+             passwords and roles again"
+        }
         RevokedAccess::User => "These users were deleted after the backup, and stay deleted",
         RevokedAccess::Password => "These users keep the passwords that they got after the backup",
         RevokedAccess::Roles => "These users lost roles after the backup, and do not get them back",

@@ -6,7 +6,7 @@
 //! - **The replaced database may be the older one,** such as that of a spare machine. So its row counts only if the backup's
 //!   audit log shows no later change of that item.
 
-use rusqlite::Connection;
+use rusqlite::{Connection, ErrorCode};
 
 /// `scope` is the tenant of an item, or empty if the item belongs to the whole gateway. `current_item` has the items of
 /// the backup for which the replaced database is at least as new.
@@ -16,6 +16,8 @@ const TABLES: &str = "PRAGMA temp_store = MEMORY;
     CREATE INDEX temp.entry_by_item ON entry(is_of_backup, kind, scope, name, time);
     CREATE TEMP TABLE later_entry AS SELECT * FROM entry;
     CREATE TEMP TABLE current_item(kind, scope, name, PRIMARY KEY(kind, scope, name));
+    CREATE TEMP TABLE deleted_tenant(name PRIMARY KEY);
+    CREATE TEMP TABLE unknown_change(tenant, name);
     CREATE TEMP TABLE deleted_user(tenant, name, PRIMARY KEY(tenant, name));
     CREATE TEMP TABLE newer_password(tenant, name, hash);
     CREATE TEMP TABLE remaining_roles(tenant, name, roles);
@@ -47,6 +49,8 @@ const LATER_ENTRIES: &[&str] = &[
 ];
 
 const DELETED_USERS: &[&str] = &[
+    "INSERT INTO deleted_tenant SELECT name FROM main.tenant
+     WHERE removed IS NULL AND name IN (SELECT name FROM later_entry WHERE kind = 'tenant' AND action = 'delete')",
     "INSERT OR IGNORE INTO deleted_user SELECT tenant, name FROM main.user
      WHERE (tenant, name) IN (SELECT scope, name FROM later_entry WHERE kind = 'user' AND action = 'delete')
         OR tenant IN (SELECT name FROM later_entry WHERE kind = 'tenant' AND action = 'delete')",
@@ -95,6 +99,9 @@ const CHANGED_USERS: &[&str] = &[
        WHERE remaining <> roles"#,
     "INSERT INTO mqtt_only_user SELECT tenant, name FROM main.user AS older JOIN replaced.user AS newer USING (tenant, name)
      WHERE ('user', tenant, name) IN current_item AND newer.mqtt_only AND NOT older.mqtt_only",
+    "INSERT INTO unknown_change SELECT tenant, name FROM main.user
+     WHERE (tenant, name) IN (SELECT scope, name FROM later_entry WHERE kind IN ('user', 'mqttPermissions'))
+       AND (tenant, name) NOT IN (SELECT tenant, name FROM replaced.user UNION SELECT tenant, name FROM deleted_user)",
 ];
 
 /// Lists of patterns have no simple intersection. So the newer permissions apply as a whole if they may allow less.
@@ -161,8 +168,9 @@ fn read_log_sql(schema: &str) -> String {
     )
 }
 
-/// A statement fails if one of the databases is too old for it or damaged, and the others still apply.
-pub(super) fn collect(copy: &Connection) -> rusqlite::Result<()> {
+/// A statement fails if one of the databases is too old for it or damaged, and the others still apply. Returns
+/// `false` if one has failed because of damage.
+pub(super) fn collect(copy: &Connection) -> rusqlite::Result<bool> {
     copy.execute_batch(TABLES)?;
     let logs = ["main", "replaced"].map(read_log_sql);
     let steps = [
@@ -176,10 +184,16 @@ pub(super) fn collect(copy: &Connection) -> rusqlite::Result<()> {
         DESTINATIONS,
         SITES,
     ];
+    let mut is_complete = true;
     for sql in logs.iter().map(String::as_str).chain(steps.concat()) {
         if let Err(error) = copy.execute(sql, []) {
             tracing::debug!(%error, "skipping a record of revocations");
+            let code = error.sqlite_error_code();
+            is_complete &= !matches!(
+                code,
+                Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase | ErrorCode::SystemIoFailure)
+            );
         }
     }
-    Ok(())
+    Ok(is_complete)
 }

@@ -17,12 +17,16 @@ use crate::{BUSY_TIMEOUT, StoreError, file_uri, is_empty, wal_path};
 /// A kind of access that was revoked after a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RevokedAccess {
+    /// Tenants were deleted. Only their users stay so, because a restore is the way to get a tenant's data back.
+    Tenant,
     /// Users were deleted.
     User,
     /// The passwords of users were replaced.
     Password,
     /// Users have lost roles, or have become MQTT-only.
     Roles,
+    /// Users were changed, but an earlier restore has removed the rows that said how.
+    UnknownUserChange,
     /// Users have lost MQTT permissions.
     MqttPermissions,
     /// API clients were deleted.
@@ -35,8 +39,14 @@ pub enum RevokedAccess {
     SiteKey,
 }
 
-/// The names of the affected items, for each kind that has any. A user's name is `TENANT/NAME`.
-pub type Revocations = Vec<(RevokedAccess, Vec<String>)>;
+/// What was revoked after a backup.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Revocations {
+    /// The names of the affected items, for each kind that has any. A user's name is `TENANT/NAME`.
+    pub names: Vec<(RevokedAccess, Vec<String>)>,
+    /// Whether damage may have hidden further ones.
+    pub is_incomplete: bool,
+}
 
 /// Each statement runs only if the table of findings that it names has rows, because an old backup may lack its target.
 const CORRECTIONS: [(&str, &str); 10] = [
@@ -93,13 +103,15 @@ const CORRECTIONS: [(&str, &str); 10] = [
 ];
 
 /// The query for the names of each kind, after the corrections.
-const NAMES: [(RevokedAccess, &str); 8] = [
+const NAMES: [(RevokedAccess, &str); 10] = [
+    (RevokedAccess::Tenant, "SELECT name FROM deleted_tenant"),
     (RevokedAccess::User, "SELECT tenant || '/' || name FROM deleted_user"),
     (RevokedAccess::Password, "SELECT tenant || '/' || name FROM newer_password"),
     (
         RevokedAccess::Roles,
         "SELECT tenant || '/' || name FROM remaining_roles UNION SELECT tenant || '/' || name FROM mqtt_only_user",
     ),
+    (RevokedAccess::UnknownUserChange, "SELECT tenant || '/' || name FROM unknown_change"),
     (RevokedAccess::MqttPermissions, "SELECT tenant || '/' || name FROM newer_permission"),
     (RevokedAccess::ApiClient, "SELECT name FROM deleted_client"),
     (RevokedAccess::ApiClientRights, "SELECT name FROM newer_client"),
@@ -114,20 +126,20 @@ pub fn apply_revocations(file: &Path, replaced: &Path) -> Result<Revocations, St
     copy.busy_timeout(BUSY_TIMEOUT)?;
     let mode = if is_empty(&wal_path(replaced)) { "immutable=1&mode=ro" } else { "mode=ro" };
     if copy.execute("ATTACH ? AS replaced", [file_uri(replaced, mode)]).is_err() {
-        return Ok(Revocations::new());
+        return Ok(Revocations { names: Vec::new(), is_incomplete: !is_empty(replaced) });
     }
-    findings::collect(&copy)?;
+    let is_complete = findings::collect(&copy)?;
     for (table, sql) in CORRECTIONS {
         if copy.prepare(&format!("SELECT 1 FROM {table}"))?.exists([])? {
             copy.execute_batch(sql)?;
         }
     }
-    let mut revocations = Revocations::new();
+    let mut revocations = Revocations { names: Vec::new(), is_incomplete: !is_complete };
     for (kind, sql) in NAMES {
         let mut names: Vec<String> = copy.prepare(sql)?.query_map([], |row| row.get(0))?.collect::<Result<_, _>>()?;
         if !names.is_empty() {
             names.sort_unstable();
-            revocations.push((kind, names));
+            revocations.names.push((kind, names));
         }
     }
     Ok(revocations)

@@ -116,7 +116,7 @@ async fn revocations_outlast_one_restore_after_another() {
         let mut replaced = databases.create("replaced", &[replaced_schema, &busy, REVOKE, &revocation_entries(3)]);
         for (name, log) in [("first", ""), ("second", ""), ("third", busy.as_str())] {
             let backup = databases.create(name, &[backup_schema, log]);
-            assert_eq!(apply_revocations(&backup, &replaced).unwrap(), expected, "{name}");
+            assert_eq!(apply_revocations(&backup, &replaced).unwrap().names, expected, "{name}");
             assert_eq!(access(&backup), REVOKED, "{name}");
             replaced = backup;
         }
@@ -148,7 +148,7 @@ async fn an_older_database_does_not_undo_the_changes_in_the_backup() {
     let replaced = databases.create("replaced", &[]);
     let backup = databases.create("backup", &[REVOKE, &revocation_entries(3)]);
     let before = access(&backup);
-    assert_eq!(apply_revocations(&backup, &replaced).unwrap(), []);
+    assert_eq!(apply_revocations(&backup, &replaced).unwrap(), Revocations::default());
     assert_eq!(access(&backup), before);
 }
 
@@ -163,18 +163,45 @@ async fn the_backup_applies_where_nothing_was_revoked_after_it() {
         UPDATE mqtt_permission SET filters = json_insert(filters, '$.publish[#]', 'x')"#;
     let other_gateway = "DELETE FROM audit; DELETE FROM user WHERE name = 'bob'; DELETE FROM revoked_credential;
         UPDATE user SET hash = '$argon2-other', roles = '', account_id = account_id + 10";
-    let garbled = databases.0.path().join("garbled");
-    fs::write(&garbled, [7; 8192]).unwrap();
     let backup = databases.create("backup", &[&earlier]);
     for replaced in [
         databases.create("lost", &[&earlier, lost]),
         databases.create("granted", &[&earlier, granted]),
         databases.create("bad-hash", &[&earlier, "UPDATE user SET hash = 'garbage'"]),
         databases.create("other", &[other_gateway, &entry(9, "user", "delete", "bob")]),
-        garbled,
         databases.0.path().join("missing"),
     ] {
-        assert_eq!(apply_revocations(&backup, &replaced).unwrap(), [], "{}", replaced.display());
+        assert_eq!(apply_revocations(&backup, &replaced).unwrap(), Revocations::default(), "{}", replaced.display());
         assert_eq!(access(&backup), ORIGINAL);
     }
+}
+
+#[tokio::test]
+async fn damage_that_may_hide_revocations_is_reported() {
+    let databases = Databases::new().await;
+    let garbled = databases.0.path().join("garbled");
+    fs::write(&garbled, [7; 8192]).unwrap();
+    let broken_log = databases.create("broken-log", &[REVOKE, &revocation_entries(3)]);
+    let sql = "SELECT (rootpage - 1) * page_size FROM sqlite_schema, pragma_page_size WHERE name = 'audit'";
+    let offset: u32 = Connection::open(&broken_log).unwrap().query_row(sql, [], |row| row.get(0)).unwrap();
+    let mut bytes = fs::read(&broken_log).unwrap();
+    bytes[offset as usize..][..100].fill(7);
+    fs::write(&broken_log, bytes).unwrap();
+    for replaced in [garbled, broken_log] {
+        let backup = databases.create("backup", &[]);
+        assert!(apply_revocations(&backup, &replaced).unwrap().is_incomplete, "{}", replaced.display());
+    }
+}
+
+#[tokio::test]
+async fn changes_that_a_restore_cannot_keep_are_named() {
+    let databases = Databases::new().await;
+    let log = entry(3, "user", "update", "eve") + &entry(3, "tenant", "delete", "shop");
+    // An earlier restore has gone back to before that user.
+    let without_user = "DELETE FROM user WHERE name = 'eve'; DELETE FROM revoked_credential";
+    let replaced = databases.create("replaced", &[without_user, &log]);
+    let backup = databases.create("backup", &["INSERT INTO tenant(name, created) VALUES ('shop', 0)"]);
+    let expected =
+        [(RevokedAccess::Tenant, vec!["shop".to_owned()]), (RevokedAccess::UnknownUserChange, vec!["edge/eve".into()])];
+    assert_eq!(apply_revocations(&backup, &replaced).unwrap().names, expected);
 }
