@@ -329,10 +329,8 @@ UPDATE meta SET v = 6 WHERE k = 'message_id';
 "#;
     let mut gateway = Gateway::with_config(CONFIG).await;
     let mut influx = MockEndpoint::start().await;
-    let roles = sqlx::query_scalar("SELECT roles FROM user WHERE name = 'admin'");
-    let roles: String = roles.fetch_one(&mut gateway.database().await).await.unwrap();
     gateway.stop().await;
-    let rows = ROWS.replace("TARGET", &influx_output(&influx).to_string()).replace("ROLES", &roles);
+    let rows = ROWS.replace("TARGET", &influx_output(&influx).to_string());
     write_database(&gateway, 69, &rows).await;
     gateway.start_process().await;
     gateway.call("PUT", "/tidegate/v1/tables/places").body("text/csv", "id,hall\nmeter,North\n").await.expect(200);
@@ -357,4 +355,6 @@ UPDATE meta SET v = 6 WHERE k = 'message_id';
     cli(&new, "output update db --set shownUnits=true");
     let output = new.get(SITE).await.expect(200).json()["outputs"]["db"].take();
     assert_eq!((output.get("shownUnits"), &output["lookupTags"]), (None, &json!(false)));
+    cli(&new, "output update db --set lookupTags=null");
+    assert_eq!(new.get(SITE).await.expect(200).json()["outputs"]["db"].get("lookupTags"), None);
 }

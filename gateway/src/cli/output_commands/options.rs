@@ -11,6 +11,7 @@ use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::text::text_encoding::BYTE_ORDER_MARK;
 use tidegate_engine::output::formats;
+use tidegate_engine::output::formats::influx::series_fields::SERIES_FIELDS;
 
 use crate::cli::field_assignments::{FieldAssignments, merge, set_field};
 use crate::cli::secrets::{read_secret, read_secret_file, read_variable};
@@ -131,6 +132,7 @@ pub(super) struct OutputOptions {
 impl OutputOptions {
     /// Applies `--options` first, and `--set` last.
     pub(super) fn apply(&self, push: &mut Value) -> anyhow::Result<()> {
+        let kept_fields = SERIES_FIELDS.map(|name| (name, push.get(name).is_some()));
         // The gateway fills in these fields by protocol, and would refuse them for another one.
         if self.uri.as_deref().is_some_and(|uri| protocol(uri) != protocol(text(&push["uri"]))) {
             merge(push, json!({"mqttVersion": null, "qos": null, "retained": null}));
@@ -196,6 +198,12 @@ impl OutputOptions {
             merge(push, json!({"headers": {name: read_secret_file(Path::new(file))?}}));
         }
         self.assignments.apply(push)?;
+        // The gateway keeps these fields if an update omits them, so removing one has to name its default.
+        for (name, was_set) in kept_fields {
+            if was_set && push.get(name).is_none() {
+                push[name] = true.into();
+            }
+        }
         let mut other_fields = OutputQueueSpec::field_names().into_iter().chain(["paused"]);
         if let Some(name) = other_fields.find(|name| push.get(name).is_some()) {
             anyhow::bail!("{name} is not a field of the destination; use its own option or command, see --help");
