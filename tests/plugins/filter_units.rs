@@ -116,6 +116,9 @@ async fn a_new_filter_needs_a_unit_if_the_pages_leave_it_open() {
         json!({"subscriber": "hook", "push": {"uri": endpoint.url("/")}, "filters": filters(unclear.clone())});
     gateway.post(OUTPUTS, &output).await.expect_error(422, mixed);
 
+    let misspelt = with_filter(all.clone(), "threshold", &json!({"value": "t", "above": 60, "unit": "celsius"}));
+    gateway.post(SUBSCRIPTIONS, &misspelt).await.expect_error(422, "t is in °C, which cannot be converted");
+
     output["device"] = json!(format!("id:{hall}"));
     gateway.post(OUTPUTS, &output).await.expect(201);
     gateway.subscribe(&with_filter(measurement_subscription("One", &hall), "threshold", &unclear)).await;

@@ -1,7 +1,7 @@
 //! Checks the units of a site file's new filters, once the settings that its devices will have are known.
 
 use tidegate_core::error::ApiError;
-use tidegate_core::subscriptions::filter_units::FilterWithoutUnit;
+use tidegate_core::subscriptions::filter_units::ComparingFilter;
 
 use super::plan::Planner;
 use super::planned_plugin::PlannedPluginRef;
@@ -14,18 +14,22 @@ pub(super) fn note(planner: &mut Planner<'_>, id: Option<u64>, device: Option<&s
         return;
     }
     let named = filters.iter().map(|planned| &planned.named);
-    for filter in FilterWithoutUnit::find_new(planner.app, planner.tenant, id, device, named) {
-        planner.filters_without_unit.push((filters[filter.index].path.join("settings"), filter));
+    for filter in ComparingFilter::find_new(planner.app, planner.tenant, id, device, named) {
+        planner.comparing_filters.push((filters[filter.index].path.join("settings"), filter));
     }
 }
 
 pub(super) async fn check(planner: &mut Planner<'_>) -> Result<(), ApiError> {
-    if planner.filters_without_unit.is_empty() {
+    if planner.comparing_filters.is_empty() {
         return Ok(());
     }
     let settings = planned_settings(planner);
-    for (path, filter) in std::mem::take(&mut planner.filters_without_unit) {
-        if let Some(reason) = filter.check(planner.app, planner.tenant, &settings).await? {
+    for (path, filter) in std::mem::take(&mut planner.comparing_filters) {
+        let Some(reason) = filter.check(planner.app, planner.tenant, &settings).await? else { continue };
+        // The same file may change the unit that an input reports.
+        if filter.unit.is_some() {
+            planner.warnings.add(&path, reason);
+        } else {
             planner.errors.add(&path, reason);
         }
     }

@@ -14,7 +14,7 @@ use tidegate_base::net::allowed_destinations::Destination;
 use tidegate_base::text::pluralize;
 use tidegate_core::devices::external_id::ExternalId;
 use tidegate_core::error::ApiError;
-use tidegate_core::subscriptions::filter_units::FilterWithoutUnit;
+use tidegate_core::subscriptions::filter_units::ComparingFilter;
 use tidegate_engine::audit::{FieldChange, View};
 use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::pipeline::OrphanedState;
@@ -146,7 +146,7 @@ pub(super) struct Planner<'a> {
     /// See [`super::journal::ApplyOptions::trusts_rules`].
     pub(super) trusts_rules: bool,
     /// The new filters whose units are checked after the devices are planned, each with the path of its settings.
-    pub(super) filters_without_unit: Vec<(DocumentPath, FilterWithoutUnit)>,
+    pub(super) comparing_filters: Vec<(DocumentPath, ComparingFilter)>,
     pub(super) data: DataPolicy,
     /// The ids of the items with stored plugin state. Empty if `data` allows deleting it.
     pub(super) state_owners: Vec<u64>,
@@ -193,7 +193,7 @@ impl<'a> Planner<'a> {
             prune,
             accepted_deletions: None,
             trusts_rules: false,
-            filters_without_unit: Vec::new(),
+            comparing_filters: Vec::new(),
             data: DataPolicy::Delete,
             state_owners: Vec::new(),
             stopped: ItemNames::new(),

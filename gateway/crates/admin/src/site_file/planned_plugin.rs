@@ -54,11 +54,13 @@ impl PlannedPluginRef {
 /// Settings with more values stay JSON text in an export, because a tree of them would take too much memory.
 const MAX_SETTINGS_NODES: usize = 2_000;
 
-/// Settings that TOML cannot represent exactly are written as JSON text. A filter's default unit is written too, so
-/// that a new gateway accepts the export.
+/// Also writes a filter's default unit, so that a new gateway accepts the export.
 pub(super) fn render_ref(label: &str, named: &PluginRef) -> Value {
-    let with_unit = with_reported_unit(named);
-    let named = with_unit.as_ref().unwrap_or(named);
+    render_as_stored(label, with_reported_unit(named).as_ref().unwrap_or(named))
+}
+
+/// Settings that TOML cannot represent exactly are written as JSON text.
+pub(super) fn render_as_stored(label: &str, named: &PluginRef) -> Value {
     let (mut rendered, text) = (json!({"plugin": label}), named.settings.as_str());
     let has_exact_numbers = find_numbers(text).iter().all(|number| is_exact(number.text));
     match parse_tree(text, MAX_SETTINGS_NODES) {

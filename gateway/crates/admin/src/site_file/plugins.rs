@@ -164,7 +164,8 @@ pub(super) async fn export(
     let rules = app.rules.list(tenant);
     refs.extend(rules.iter().filter_map(|(_, spec)| spec.plugin.clone()));
     let used: BTreeSet<_> = refs.into_iter().filter_map(|named| Some((named.plugin, named.version?))).collect();
-    let (mut items, mut labels) = (Vec::new(), PluginLabels::default());
+    let mut items = Vec::new();
+    let mut labels = PluginLabels { by_version: BTreeMap::new(), is_for_hash: matches!(form, PluginForm::Digest) };
     for (name, versions) in app.registry.list(tenant).await? {
         // Before the bodies are read.
         caller.require(KIND.role())?;
@@ -179,7 +180,7 @@ pub(super) async fn export(
         for (number, row) in (1..).zip(&exported) {
             let label = if number == exported.len() { name.clone() } else { format!("{name}@{number}") };
             for same in versions.iter().filter(|other| other.digest == row.digest) {
-                labels.0.insert((name.clone(), same.version), label.clone());
+                labels.by_version.insert((name.clone(), same.version), label.clone());
             }
             let fields = match form {
                 PluginForm::Content => render(&label, row, &app.registry.body(tenant, row).await?),

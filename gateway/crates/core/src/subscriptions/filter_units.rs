@@ -1,4 +1,5 @@
-//! Refuses a new `threshold` or `deadband` whose numbers could be in another unit than its author means.
+//! Refuses a new `threshold` or `deadband` whose numbers could be in another unit than its author means, or whose `unit`
+//! fits none of its readings.
 //!
 //! Without the setting `unit`, these filters compare in the first unit that each source sends. That is right if all pages
 //! show that unit. A filter that is already stored is never refused, so it keeps its switching points, and an
@@ -8,8 +9,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::Value;
+use serde_json::value::{RawValue, to_raw_value};
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
+use tidegate_base::text::shorten;
 use tidegate_base::units::Conversion;
 use tidegate_engine::subscription_extension::{PluginRef, PluginSettings};
 
@@ -19,17 +22,22 @@ use crate::devices::settings::DeviceSettings;
 use crate::devices::settings::found_units::FoundUnits;
 use crate::error::ApiError;
 
-/// A filter that compares a value with numbers, and does not name their unit.
-pub struct FilterWithoutUnit {
+/// The `unit` that states the default.
+const REPORTED_UNIT: &str = "reported";
+
+/// A filter that compares a value with numbers.
+pub struct ComparingFilter {
     /// The position in its list.
     pub index: usize,
     /// The name of the value.
     value: String,
+    /// The setting `unit`.
+    pub unit: Option<String>,
     /// The address of the only device whose messages it gets.
     device: Option<String>,
 }
 
-impl FilterWithoutUnit {
+impl ComparingFilter {
     /// Finds these among the filters that the subscription `id` does not have yet. `device` is its only device.
     pub fn find_new<'a>(
         app: &App,
@@ -40,15 +48,22 @@ impl FilterWithoutUnit {
     ) -> Vec<Self> {
         let active = id.and_then(|id| app.routes.get(tenant, id));
         let stored = active.iter().flat_map(|route| &route.extension.filters);
-        let stored: Vec<Value> = stored.filter_map(settings_without_unit).collect();
+        let stored: Vec<Value> = stored.filter_map(comparing_settings).collect();
         let to_filter = |(index, filter): (usize, &PluginRef)| {
-            let settings = settings_without_unit(filter).filter(|settings| !stored.contains(settings))?;
-            Some(Self { index, value: value_name(settings["value"].as_str()?)?, device: device.map(str::to_owned) })
+            let settings = comparing_settings(filter).filter(|settings| !stored.contains(settings))?;
+            let value = value_name(settings["value"].as_str()?)?;
+            let unit = settings["unit"].as_str().map(str::to_owned);
+            (unit.as_deref() != Some(REPORTED_UNIT)).then(|| Self {
+                index,
+                value,
+                unit,
+                device: device.map(str::to_owned),
+            })
         };
         filters.into_iter().enumerate().filter_map(to_filter).collect()
     }
 
-    /// Returns why the filter's settings need a `unit`, if they do. `settings` has the devices' settings, by address.
+    /// Returns why the filter's `unit` is missing or wrong, if it is. `settings` has the devices' settings, by address.
     pub async fn check(
         &self,
         app: &App,
@@ -59,6 +74,16 @@ impl FilterWithoutUnit {
         let (mut found, unreported) = FoundUnits::search(app, tenant, settings, device.as_deref(), value).await?;
         for (_, settings) in unreported {
             found.add(&settings, None);
+        }
+        if let Some(unit) = &self.unit {
+            let fits = found.shown.iter().any(|shown| Conversion::between(shown, unit) != Conversion::Impossible);
+            return Ok(found.shown.first().filter(|_| !fits).map(|shown| {
+                format!(
+                    "{value} is in {shown}, which cannot be converted to the filter's unit {:?}; correct `unit`, or the \
+                     value's unit with `tidegate device update`",
+                    shorten(unit, 32)
+                )
+            }));
         }
         let mut pairs = found.shown.iter().flat_map(|unit| found.shown.iter().map(move |other| (unit, other)));
         let mixed = pairs.find(|(unit, other)| matches!(Conversion::between(unit, other), Conversion::Linear { .. }));
@@ -77,10 +102,12 @@ impl FilterWithoutUnit {
 /// Returns the filter with the unit `reported`, if it compares a device's value and has no `unit`. Both mean the same, but
 /// only this form is never refused.
 pub fn with_reported_unit(filter: &PluginRef) -> Option<PluginRef> {
-    let settings = settings_without_unit(filter).filter(|settings| settings.get("unit").is_none())?;
+    let settings = comparing_settings(filter).filter(|settings| settings["unit"].is_null())?;
     value_name(settings["value"].as_str()?)?;
-    let fields = filter.settings.as_str().trim_end().strip_suffix('}')?;
-    let settings = PluginSettings::new(&format!(r#"{fields},"unit":"reported"}}"#)).ok()?;
+    // A tree would round the limits.
+    let mut fields: BTreeMap<String, Box<RawValue>> = serde_json::from_str(filter.settings.as_str()).ok()?;
+    fields.insert("unit".to_owned(), to_raw_value(REPORTED_UNIT).ok()?);
+    let settings = PluginSettings::new(&serde_json::to_string(&fields).ok()?).ok()?;
     Some(PluginRef { settings, ..filter.clone() })
 }
 
@@ -100,7 +127,7 @@ pub async fn check_request(
     field: &str,
 ) -> Result<(), ApiError> {
     let device = only_device(app, tenant, subscription);
-    let new_filters = FilterWithoutUnit::find_new(app, tenant, Some(subscription.id), device.as_deref(), filters);
+    let new_filters = ComparingFilter::find_new(app, tenant, Some(subscription.id), device.as_deref(), filters);
     for filter in new_filters {
         let settings = app.device_settings.list(tenant);
         if let Some(reason) = filter.check(app, tenant, &settings).await? {
@@ -110,11 +137,11 @@ pub async fn check_request(
     Ok(())
 }
 
-fn settings_without_unit(filter: &PluginRef) -> Option<Value> {
+fn comparing_settings(filter: &PluginRef) -> Option<Value> {
     if !matches!(filter.plugin.as_str(), "threshold" | "deadband") {
         return None;
     }
-    serde_json::from_str::<Value>(filter.settings.as_str()).ok().filter(|settings| settings["unit"].is_null())
+    serde_json::from_str(filter.settings.as_str()).ok()
 }
 
 /// Reads the setting `value`, which is a name or a JSON pointer. Returns `None` if it points to no value of a device.
