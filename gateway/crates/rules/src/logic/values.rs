@@ -54,8 +54,9 @@ struct Slot {
     time_ms: i64,
     /// The time between the last two readings.
     interval_ms: i64,
-    /// The time of a retained reading is only that of its arrival, so it makes no other reading out of order.
-    is_retained: bool,
+    /// A retained reading, and a stored one from before the clock went back, have only the time at which the rule got
+    /// them. So they make no other reading out of order.
+    has_uncertain_time: bool,
     /// The time from which readings will come from other hardware.
     new_hardware_ms: Option<i64>,
     /// When the source last said that it has no value, unless a reading has followed.
@@ -144,7 +145,8 @@ impl LatestValues {
                 slot.unavailable_ms = Some(time_ms);
             }
             slot.latest = Some(value.clone());
-            slot.is_retained = report.origin == Freshness::Retained;
+            slot.has_uncertain_time =
+                report.origin == Freshness::Retained || (report.origin == Freshness::Stored && report.time_ms > now_ms);
             arrivals.0 |= 1 << index;
         }
         self.pass_gaps(rule, instance, totals, report, calendar, time_ms);
@@ -211,7 +213,8 @@ impl LatestValues {
         let time_ms = report.time_ms.min(now_ms);
         let mut has_new = None;
         for (slot, source) in self.0.iter_mut().zip(&rule.sources) {
-            let is_outdated = report.origin == Freshness::Stored || (time_ms < slot.time_ms && !slot.is_retained);
+            let is_outdated =
+                report.origin == Freshness::Stored || (time_ms < slot.time_ms && !slot.has_uncertain_time);
             if report.lacks(&source.address, instance) && !is_outdated {
                 let is_new = slot.unavailable_ms.replace(time_ms).is_none();
                 has_new = has_new.max(Some(is_new));
@@ -376,7 +379,9 @@ impl Slot {
                 let is_new = self.latest.as_ref() != Some(value) || self.unavailable_ms.is_some();
                 source.derivation == Derivation::Latest && is_new
             }
-            Freshness::Live | Freshness::Late => self.latest.is_none() || self.is_retained || time_ms >= self.time_ms,
+            Freshness::Live | Freshness::Late => {
+                self.latest.is_none() || self.has_uncertain_time || time_ms >= self.time_ms
+            }
         }
     }
 

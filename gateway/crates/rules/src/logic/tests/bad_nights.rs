@@ -77,6 +77,17 @@ fn a_stored_reading_from_a_clock_that_was_ahead_is_no_manual_change() {
 }
 
 #[test]
+fn a_stored_reading_from_before_the_clock_went_back_hides_no_live_one() {
+    let mut site = Site::with(HEAT);
+    site.read("room/t", &[(10, 18)]);
+    site.expect(10, &["10 plug on"]);
+    site.restart(5);
+    let reading = report(5, "room/t", 22, Freshness::Live);
+    site.deliver(5, Report { time_ms: ms(5) - 10_000, ..reading });
+    site.expect(5, &["5 plug off"]);
+}
+
+#[test]
 fn a_second_restart_keeps_the_doubt_of_the_first() {
     let mut site = switched_off();
     site.start(2, Doubt::SafeValues);
