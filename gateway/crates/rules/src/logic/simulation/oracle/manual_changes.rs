@@ -6,7 +6,7 @@
 
 use tidegate_input::command::CommandState;
 
-use super::safe_state::VERIFICATION_MS;
+use super::safe_state::{MAX_TRANSIT_MS, VERIFICATION_MS};
 use super::situation::{Situation, Violation};
 use crate::logic::simulation::circuit::{HIGH, LEASE_MS, LOW, MAX_AGE_MS, Purpose, UpkeepOption};
 use crate::logic::simulation::clock::{MINUTE_MS, SECOND_MS};
@@ -178,7 +178,8 @@ impl ManualChangeCheck {
                 self.change = Some(PersonsChange { is_on, is_by_hand: true, is_known: false });
                 self.forget_unseen_change(situation);
                 // Exception: if the renewals have failed for a whole lease, "off" looks like its expiry.
-                let is_overdue = self.unconfirmed == Some(true) && situation.true_ms - self.executed_ms >= LEASE_MS;
+                let reported_ms = situation.true_ms + MAX_TRANSIT_MS;
+                let is_overdue = self.unconfirmed == Some(true) && reported_ms - self.executed_ms >= LEASE_MS;
                 // If "on" is safe, "off" also looks like the expiry of a lease that an edit has removed.
                 let may_have_timer = safe && Some(situation.true_ms) <= self.lease_end_ms;
                 if !is_on && (may_have_timer || (self.has_lease && is_overdue)) {

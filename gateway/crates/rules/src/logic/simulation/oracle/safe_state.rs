@@ -14,8 +14,9 @@ use crate::logic::simulation::clock::{MINUTE_MS, SECOND_MS};
 use crate::logic::simulation::journal::{ChangeCause, Issuer, Observation};
 use crate::logic::simulation::sensor_quality::SensorHealth;
 
-/// A minute, and the time that messages take in the simulation.
-const MAX_DELAY_MS: i64 = MINUTE_MS + 3 * SECOND_MS;
+/// The time that messages take in the simulation.
+pub(super) const MAX_TRANSIT_MS: i64 = 3 * SECOND_MS;
+const MAX_DELAY_MS: i64 = MINUTE_MS + MAX_TRANSIT_MS;
 /// Exception: a device that has ignored this many commands in a row gets a backoff, so that it does not wear out. The
 /// alarm is due all the same.
 const LOSSES_FOR_BACKOFF: u32 = 3;
