@@ -48,7 +48,7 @@ const HARD_NIGHTS_WITH_EDITS: [u64; 14] = [
 ];
 /// Likewise, with sensors that go offline, die or change their unit.
 const HARD_NIGHTS_WITH_SENSORS_FAULTS: usize = 26;
-const HARD_NIGHTS_WITH_SENSORS: [u64; 4] = [7_000_250, 30_003_243, 40_003_555, 42_007_754];
+const HARD_NIGHTS_WITH_SENSORS: [u64; 5] = [7_000_250, 30_003_243, 40_003_555, 42_007_754, 50_020_015];
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
 /// What a run must have exercised, besides each fault.
 const REQUIRED: [&str; 20] = [

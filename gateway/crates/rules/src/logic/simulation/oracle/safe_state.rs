@@ -78,6 +78,8 @@ struct RuleMemory {
     follows_frost_guard: bool,
     /// Likewise for a new thermostat, until it has had a reading that calls for heat.
     inherits_on: bool,
+    /// Whether a new rule has found its predecessor's safe command pending, and has had no live reading at a threshold.
+    is_undecided: bool,
     /// The rest of a new rule's first minimum time, if the last safe command of its predecessor is being repeated.
     inherited_ms: i64,
 }
@@ -159,7 +161,8 @@ impl SafeStateCheck {
                 self.known_ms = 0;
             }
             Observation::RulesCreated => {
-                let inherits = circuit.has_min_time && self.is_safe_requested(situation) && self.is_on != safe;
+                self.rule.is_undecided = self.is_safe_requested(situation) && self.is_on != safe;
+                let inherits = circuit.has_min_time && self.rule.is_undecided;
                 self.rule.inherited_ms = if inherits { MIN_TIME_MS } else { 0 };
                 self.rule.inherits_on |= self.rule.last_request == Some(true);
                 self.rule = RuleMemory { exists: true, has_requested: false, last_request: None, ..self.rule };
@@ -307,7 +310,9 @@ impl SafeStateCheck {
         let can_call = self.rule.has_requested || circuit.safe_value() || (circuit.has_max_age && !is_backlog);
         // A change of state that has not happened yet lapses with the readings that have called for it. The
         // repetitions of a predecessor's command do not show that it has happened.
-        let has_lapsed = value == MIDDLE && (!self.is_safe_requested(situation) || self.rule.inherited_ms > 0);
+        let is_inherited = self.rule.is_undecided || self.rule.inherited_ms > 0;
+        let has_lapsed = value == MIDDLE && (!self.is_safe_requested(situation) || is_inherited);
+        self.rule.is_undecided &= is_backlog || value == MIDDLE;
         self.rule.inherits_on &= value != LOW;
         self.rule.is_in_backlog = is_backlog;
         self.rule.may_have_left |= is_backlog && value == unsafe_reading;
