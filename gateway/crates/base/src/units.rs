@@ -1,5 +1,7 @@
 //! Converts a reading to the unit of a value's other readings, after a device has changed its unit.
 
+/// In place of a unit in a rule or a filter: the one in which each device reports the value.
+pub const REPORTED_UNIT: &str = "reported";
 /// The significant digits of a converted number. The further ones would only be the error of binary fractions.
 const DIGITS: i32 = 15;
 const PREFIXES: [(&str, f64); 8] =

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use serde_json::json;
 use tidegate_base::message::Tenant;
 use tidegate_base::process::fault_points;
+use tidegate_base::units::REPORTED_UNIT;
 use tidegate_core::error::ApiError;
 use tidegate_core::reported::{TARGET_UNCONFIRMED, TargetLossPolicy};
 use tidegate_engine::audit::{self, Actor};
 use tidegate_fleet::rollouts::{AttemptState, Manifest, RevisionFiles, RevisionOffer};
-use tidegate_rules::spec::REPORTED_UNIT;
 use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_server::http::open_enum::OpenEnum;
 

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tidegate_base::message::Tenant;
+use tidegate_base::units::REPORTED_UNIT;
 use tidegate_core::error::ApiError;
 use tidegate_core::reported::TargetLossPolicy;
-use tidegate_rules::spec::REPORTED_UNIT;
 use tidegate_server::access::{DEFAULT_TENANT, Roles};
 use tidegate_server::http::caller::Caller;
 

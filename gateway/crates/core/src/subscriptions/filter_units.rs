@@ -13,7 +13,7 @@ use serde_json::value::{RawValue, to_raw_value};
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_base::text::shorten;
-use tidegate_base::units::Conversion;
+use tidegate_base::units::{Conversion, REPORTED_UNIT};
 use tidegate_engine::subscription_extension::{PluginRef, PluginSettings};
 
 use super::subscription::Subscription;
@@ -21,9 +21,6 @@ use crate::App;
 use crate::devices::settings::DeviceSettings;
 use crate::devices::settings::found_units::FoundUnits;
 use crate::error::ApiError;
-
-/// The `unit` that states the default.
-const REPORTED_UNIT: &str = "reported";
 
 /// A filter that compares a value with numbers.
 pub struct ComparingFilter {

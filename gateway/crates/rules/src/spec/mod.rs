@@ -29,6 +29,5 @@ pub use self::rule::{Rule, check_name};
 pub use self::safety::SafeState;
 pub(crate) use self::template::TextTemplate;
 pub(crate) use self::trigger::Trigger;
-pub use self::units::REPORTED_UNIT;
 pub(crate) use self::values::{Derivation, ValueSource, ValueUnit, WILDCARD, convert, is_off, name_as_text};
 pub use self::values::{Name, ValueRef};

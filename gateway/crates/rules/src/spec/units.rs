@@ -10,6 +10,7 @@ use std::sync::OnceLock;
 
 use tidegate_base::json::InvalidInput;
 use tidegate_base::text::{join_with_or, shorten};
+use tidegate_base::units::REPORTED_UNIT;
 
 use super::action::Action;
 use super::fields::RuleSpec;
@@ -17,8 +18,6 @@ use super::rule::Rule;
 use super::trigger::Trigger;
 use super::values::{Name, ValueRef, ValueUnit, WILDCARD};
 
-/// In place of a unit: the one in which each device reports the value. With `*`, no reading is converted.
-pub const REPORTED_UNIT: &str = "reported";
 const FIELD: &str = "units";
 /// A longer unit of a reading is not kept.
 const MAX_UNIT_BYTES: usize = 128;
