@@ -11,7 +11,7 @@ use tidegate_base::fast_hash::FastHashMap;
 use tidegate_plugin::{DeviceValue, PluginFault, RuleTrigger};
 
 use super::engine::{RuleEngine, RunningRule};
-use super::evaluator::{Evaluator, ResultCache};
+use super::evaluator::{Evaluated, Evaluator, ResultCache};
 use super::firing::{Effect, Firing, Outcome};
 use super::index::InstanceKey;
 use super::input::{Event, Freshness, QualityReport, Report, TimedEvent};
@@ -356,24 +356,27 @@ impl<E: Evaluator> EventBatch<'_, E> {
         }
         // These have had no live reading since a restart or an edit.
         for key in self.engine.secured_instances() {
-            let running = &self.engine.rules[&key.rule];
-            let row = self.engine.environment.row(&running.rule, &running.instances[&key.instance]);
-            let results = self.cache.get(&running.rule, &row, self.evaluator).await;
-            self.engine.step(&key, results, |step| {
+            let Some(results) = self.current_results(&key).await else { continue };
+            self.engine.step(&key, &results, |step| {
                 step.restore_interrupted();
             });
         }
     }
 
     async fn run_by_hand(&mut self, rule: &Name, devices: &[Vec<Name>]) {
-        let engine = &mut *self.engine;
         let key = InstanceKey { rule: rule.clone(), instance: Name::default() };
-        let Some(running) = engine.rules.get(rule) else { return };
-        let Some(instance) = running.instances.get(&key.instance) else { return };
-        let row = engine.environment.row(&running.rule, instance);
+        let Some(results) = self.current_results(&key).await else { return };
+        self.engine.environment.outcome.run_refusal = self.engine.run_by_hand(&key, devices, &results).err();
+    }
+
+    /// The results of the expressions for the instance's current values. `None` if there is no such instance.
+    async fn current_results(&mut self, key: &InstanceKey) -> Option<Vec<Evaluated>> {
+        let engine = &mut *self.engine;
+        let running = engine.rules.get(&key.rule)?;
+        let row = engine.environment.row(&running.rule, running.instances.get(&key.instance)?);
         let results = self.cache.get(&running.rule, &row, self.evaluator).await;
         engine.environment.outcome.is_interrupted |= results.contains(&Err(PluginFault::Stopped));
-        engine.environment.outcome.run_refusal = engine.run_by_hand(&key, devices, results).err();
+        Some(results.to_vec())
     }
 
     /// Announces the commands of the new firings, and queues their stored values for the rules that read them.

@@ -270,8 +270,8 @@ impl RuleEngine {
 }
 
 fn unavailable_values<'a>(rule: &'a Rule, instance: &'a Instance) -> impl Iterator<Item = String> + 'a {
-    let sources = rule.sources.iter().zip(instance.values.unavailable());
-    let unavailable = sources.filter(|(_, is_unavailable)| *is_unavailable);
+    let sources = rule.sources.iter().zip(instance.values.qualities());
+    let unavailable = sources.filter(|(_, quality)| *quality == Quality::Unavailable);
     unavailable.map(|(source, _)| source.address.for_instance(&instance.name).to_string())
 }
 

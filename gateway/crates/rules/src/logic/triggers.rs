@@ -427,9 +427,10 @@ impl InstanceStep<'_> {
 
     /// Answers the trigger of a rule that has no state, as far as its values are known.
     fn fire_trigger(&mut self, cause: Cause, reach: Reach, last_results: &[Evaluated]) {
-        let is_too_old = self.instance.values.has_value_beyond_max_age(self.rule, self.now_ms);
         match self.rule.on_bad_value {
-            Some(branch) if is_too_old => self.fire_safe_commands(branch),
+            Some(branch) if self.instance.values.has_value_beyond_max_age(self.rule, self.now_ms) => {
+                self.fire_safe_commands(branch);
+            }
             _ if last_results.is_empty() => self.fire(cause, reach, |_| true),
             _ => self.with_results(last_results).fire_on_last_readings(cause),
         }

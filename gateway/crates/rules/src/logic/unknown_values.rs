@@ -29,7 +29,7 @@ impl Instance {
 }
 
 impl InstanceStep<'_> {
-    /// This step with the results that the expressions have for the last readings.
+    /// This step with other results of its expressions.
     pub(super) fn with_results<'a>(&'a mut self, results: &'a [Evaluated]) -> InstanceStep<'a> {
         InstanceStep {
             key: self.key,

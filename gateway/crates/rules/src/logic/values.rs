@@ -223,11 +223,6 @@ impl LatestValues {
         has_new
     }
 
-    /// For each value, whether it is unavailable.
-    pub(super) fn unavailable(&self) -> impl Iterator<Item = bool> {
-        self.0.iter().map(|slot| slot.unavailable_ms.is_some())
-    }
-
     pub(super) fn qualities(&self) -> impl Iterator<Item = Quality> {
         self.0.iter().map(Slot::quality)
     }
