@@ -180,6 +180,17 @@ fn split_section(
     }
 }
 
+/// The tables of a kind's named items, also those in arrays.
+pub(super) fn tables_mut(document: &mut Value, kind: ItemKind) -> impl Iterator<Item = &mut Fields> {
+    let section = kind.section().iter().try_fold(document, |table, name| table.get_mut(*name));
+    let items = section.and_then(Value::as_object_mut).into_iter().flatten();
+    let tables = items.flat_map(|(_, item)| match item {
+        Value::Array(tables) => &mut tables[..],
+        table => std::slice::from_mut(table),
+    });
+    tables.filter_map(Value::as_object_mut)
+}
+
 /// Builds a section from named items. Items of the same name become an array, in their given order.
 pub(super) fn build_section(kind: ItemKind, items: Vec<(String, Fields)>) -> Value {
     if kind.is_single_table() {

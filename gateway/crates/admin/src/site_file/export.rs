@@ -13,7 +13,7 @@ use super::plugins::PluginForm;
 use super::secrets::SecretForm;
 use super::{
     bridges, destinations, devices, inputs, mqtt_permissions, outputs, plugins, retention, rules, settings, streams,
-    subscriptions, tables, topics,
+    subscriptions, tables, topics, upgrade_defaults,
 };
 use crate::AdminState;
 
@@ -59,10 +59,10 @@ pub(super) async fn describe(
         (ItemKind::Table, tables::export(app, caller, plugin_form).await?),
         (ItemKind::Stream, streams::export(app).await?),
         (ItemKind::Topic, topics::export(app, tenant)),
-        (ItemKind::Output, outputs::export(app, tenant, &labels, plugin_form, secrets)),
+        (ItemKind::Output, outputs::export(app, tenant, &labels, secrets)),
         (ItemKind::Subscription, subscriptions::export(app, tenant, &labels).await?),
         (ItemKind::DeviceSettings, devices::export(app, tenant)),
-        (ItemKind::Input, inputs::export(app, tenant, &labels, plugin_form, secrets)),
+        (ItemKind::Input, inputs::export(app, tenant, &labels, secrets)),
         (ItemKind::MqttPermissions, mqtt_permissions::export(app, tenant)),
         (ItemKind::Bridge, bridges::export(app, tenant, secrets)),
         (ItemKind::Chart, pinned_charts::load(app, tenant).await?.into_iter().collect()),
@@ -76,6 +76,10 @@ pub(super) async fn describe(
             caller.require(kind.role())?;
             *kind.section().iter().fold(&mut document, |table, name| &mut table[*name]) = build_section(kind, items);
         }
+    }
+    match plugin_form {
+        PluginForm::Content => upgrade_defaults::add_filter_units(&mut document),
+        PluginForm::Digest => upgrade_defaults::remove_for_hash(app, tenant, &mut document),
     }
     Ok(document)
 }

@@ -8,23 +8,14 @@ use serde_json::{Value, json};
 use tidegate_input::{InputSpec, NAMING_SETTINGS};
 
 use super::PLUGIN_CONTENT;
+use super::document::{ItemKind, tables_mut};
 use super::field_errors::{Fields, to_text};
-
-/// Migration 0080 has added this field to the site files that version 0.5 had stored.
-const LEGACY_MARK: &str = "legacyInputs";
-
-/// Calls [`mark_legacy_inputs`] for a stored site file that the migration has marked.
-pub(super) fn upgrade_stored(document: &mut Value) {
-    if document.as_object_mut().and_then(|sections| sections.remove(LEGACY_MARK)).is_some() {
-        mark_legacy_inputs(document);
-    }
-}
 
 /// Gives the inputs of a site file the settings that migration 0080 gives to stored inputs.
 pub(crate) fn mark_legacy_inputs(document: &mut Value) {
     let plugins = document["plugins"].as_object().into_iter().flatten();
     let uploads: Vec<_> = plugins.map(|(label, plugin)| (json!(label), is_codec(plugin))).collect();
-    for input in inputs_of(document) {
+    for input in tables_mut(document, ItemKind::Input) {
         let Some(mut decoder) = input.get("decoder").cloned().or_else(|| default_decoder(input)) else { continue };
         let settings = &decoder["settings"];
         let is_polled = input.contains_key("poll") || input.contains_key("host");
@@ -47,29 +38,14 @@ pub(crate) fn mark_legacy_inputs(document: &mut Value) {
 
 /// Makes a site file restore its inputs exactly, without settings that they have got since.
 pub(super) fn prevent_inheritance(document: &mut Value) {
-    for decoder in inputs_of(document).filter_map(|input| input.get_mut("decoder")) {
+    for decoder in tables_mut(document, ItemKind::Input).filter_map(|input| input.get_mut("decoder")) {
         add_settings(decoder, NAMING_SETTINGS.iter().map(|(name, _)| (*name, Value::Null)));
-    }
-}
-
-/// Removes the settings from a decoder that will be hashed, because an upgrade must not look like a local edit.
-pub(super) fn remove_from(decoder: &mut Value) {
-    let Some(decoder) = decoder.as_object_mut() else { return };
-    let Some(settings) = decoder.get_mut("settings").and_then(Value::as_object_mut) else { return };
-    settings.retain(|name, value| !NAMING_SETTINGS.iter().any(|(known, kept)| known == name && value == kept));
-    if settings.is_empty() {
-        decoder.retain(|name, _| name != "settings");
     }
 }
 
 /// The decoder of an input that names none.
 pub(super) fn default_decoder(fields: &Fields) -> Option<Value> {
     Some(json!(InputSpec::default_decoder_of(&to_text(fields)).ok()??))
-}
-
-fn inputs_of(document: &mut Value) -> impl Iterator<Item = &mut Fields> {
-    let inputs = document.get_mut("inputs").and_then(Value::as_object_mut).into_iter().flatten();
-    inputs.filter_map(|(_, input)| input.as_object_mut())
 }
 
 /// Adds the settings that are absent. It leaves `settingsJson` alone, whose numbers a `Value` would round.
@@ -94,23 +70,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stored_site_file_keeps_its_names_and_its_hashes() {
+    fn a_stored_site_file_keeps_its_names() {
         let script = |text: &str| json!({PLUGIN_CONTENT: STANDARD.encode(text)});
         let input = |topic: &str, plugin: &str| json!({"topic": topic, "decoder": {"plugin": plugin}});
-        let original = json!({
+        let mut document = json!({
             "plugins": {"soil": script("function decodeUplink() {}"), "own": script("export function onMessage() {}")},
             "inputs": {
                 "many": input("a/+", "json"), "one": input("b", "json"), "records": input("c/#", "senml"),
                 "soil": input("d/+", "soil"), "own": input("e/+", "own"), "zigbee": {"discovery": "homeassistant"},
             },
         });
-        let mut document = original.clone();
-        upgrade_stored(&mut document);
-        assert_eq!(document, original);
-
-        document[LEGACY_MARK] = true.into();
-        upgrade_stored(&mut document);
-        assert!(document.get(LEGACY_MARK).is_none());
+        mark_legacy_inputs(&mut document);
         for (name, settings) in [
             ("many", json!({"deviceFromTopic": false, "valueObjects": false})),
             ("one", json!({"valueObjects": false})),
@@ -121,7 +91,5 @@ mod tests {
         ] {
             assert_eq!(document["inputs"][name]["decoder"]["settings"], settings, "{name}");
         }
-        remove_from(&mut document["inputs"]["many"]["decoder"]);
-        assert_eq!(document["inputs"]["many"], original["inputs"]["many"]);
     }
 }

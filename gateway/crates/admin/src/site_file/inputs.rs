@@ -19,7 +19,6 @@ use super::input_naming;
 use super::plan::{Planner, SiteFileChange, is_refusal};
 use super::planned_plugin::PlannedPluginRef;
 use super::plugin_refs::{PluginCatalog, PluginLabels};
-use super::plugins::PluginForm;
 use super::secrets::{SecretForm, SecretPath};
 use super::streams::SiteFileStreams;
 use crate::AdminState;
@@ -253,18 +252,14 @@ pub(super) fn export(
     app: &AdminState,
     tenant: &Tenant,
     labels: &PluginLabels,
-    form: PluginForm,
     secrets: SecretForm,
 ) -> Vec<(String, Fields)> {
     let schema = tidegate_input::schema();
     let mut items = Vec::new();
     for input in app.inputs.list(Some(tenant)) {
         let (name, spec) = (&input.queue.name, &input.active().spec);
-        let mut plugin =
+        let plugin =
             if spec.source.has_driver() { labels.render_driver(&spec.decoder) } else { labels.render(&spec.decoder) };
-        if matches!(form, PluginForm::Digest) {
-            input_naming::remove_from(&mut plugin);
-        }
         let is_default = spec.default_decoder().is_some_and(|default| labels.render(&default) == plugin);
         let mut fields = render(app, spec, plugin);
         if is_default {

@@ -156,14 +156,8 @@ pub(super) async fn load(app: &AdminState, tenant: &Tenant) -> Result<Option<(Jo
         let item = section.and_then(|section| section.get_mut(&file.item)?.as_object_mut());
         item.ok_or_else(|| unreadable("an item is missing"))?.insert(PLUGIN_CONTENT.to_owned(), content.into());
     }
-    upgrade_stored(&mut entry.document);
+    super::upgrade_defaults::upgrade_stored(&mut entry.document);
     Ok(Some((entry, parts.values().map(|content| content.len() as u64).sum())))
-}
-
-/// Gives a site file that version 0.5 has stored the fields that keep its meaning.
-pub(crate) fn upgrade_stored(document: &mut Value) {
-    super::input_naming::upgrade_stored(document);
-    super::output_series::upgrade_stored(document);
 }
 
 pub(super) async fn delete(app: &AdminState, tenant: &Tenant) -> Result<(), WriteError> {

@@ -56,6 +56,7 @@ mod tables;
 pub mod toml_writer;
 mod topics;
 mod unfinished;
+mod upgrade_defaults;
 
 use std::sync::Arc;
 

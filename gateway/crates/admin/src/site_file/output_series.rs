@@ -6,17 +6,8 @@
 use serde_json::Value;
 use tidegate_engine::output::formats::influx::series_fields::{LOOKUP_TAGS, SERIES_FIELDS, SHOWN_UNITS};
 
+use super::document::{ItemKind, tables_mut};
 use super::field_errors::Fields;
-
-/// Migration 0085 has added this field to the site files that version 0.5 had stored.
-const LEGACY_MARK: &str = "legacyOutputs";
-
-/// Calls [`mark_legacy_outputs`] for a stored site file that the migration has marked.
-pub(super) fn upgrade_stored(document: &mut Value) {
-    if document.as_object_mut().and_then(|sections| sections.remove(LEGACY_MARK)).is_some() {
-        mark_legacy_outputs(document);
-    }
-}
 
 /// Gives the outputs of a site file the fields that the upgrade gives to stored outputs.
 pub(crate) fn mark_legacy_outputs(document: &mut Value) {
@@ -44,22 +35,12 @@ pub(super) fn prevent_inheritance(document: &mut Value) {
     }
 }
 
-/// Removes the fields from an output that will be hashed, because an upgrade must not look like a local edit.
-pub(super) fn remove_from(output: &mut Fields) {
-    output.retain(|name, _| !SERIES_FIELDS.contains(&name.as_str()));
-}
-
 fn has_lookup(transforms: &Value) -> bool {
     transforms.as_array().into_iter().flatten().any(|transform| transform["plugin"] == "lookup")
 }
 
 fn influx_outputs(document: &mut Value) -> impl Iterator<Item = &mut Fields> {
-    let outputs = document.get_mut("outputs").and_then(Value::as_object_mut).into_iter().flatten();
-    let tables = outputs.flat_map(|(_, output)| match output {
-        Value::Array(tables) => &mut tables[..],
-        table => std::slice::from_mut(table),
-    });
-    tables.filter(|table| table["format"] == "influx").filter_map(Value::as_object_mut)
+    tables_mut(document, ItemKind::Output).filter(|table| table.get("format").is_some_and(|format| format == "influx"))
 }
 
 #[cfg(test)]
@@ -80,12 +61,7 @@ mod tests {
             },
         });
         let mut document = original.clone();
-        upgrade_stored(&mut document);
-        assert_eq!(document, original);
-
-        document[LEGACY_MARK] = true.into();
-        upgrade_stored(&mut document);
-        assert!(document.get(LEGACY_MARK).is_none());
+        mark_legacy_outputs(&mut document);
         let fields = |output: &Value| json!([output[SHOWN_UNITS], output[LOOKUP_TAGS]]);
         let outputs = &document["outputs"];
         assert_eq!(fields(&outputs["own"]), json!([false, false]));

@@ -20,10 +20,8 @@ use tokio::time::{sleep, timeout};
 use super::document::{ItemKind, SiteFileItem};
 use super::field_errors::{DocumentPath, Fields, into_fields, to_text};
 use super::output_queues::{self, PlannedQueue};
-use super::output_series;
 use super::plan::{Planner, SiteFileChange};
 use super::plugin_refs::{PluginCatalog, PluginLabels};
-use super::plugins::PluginForm;
 use super::secrets::{SecretForm, SecretPath};
 use super::streams::SiteFileStreams;
 use crate::AdminState;
@@ -264,7 +262,6 @@ pub(super) fn export(
     app: &AdminState,
     tenant: &Tenant,
     labels: &PluginLabels,
-    form: PluginForm,
     secrets: SecretForm,
 ) -> Vec<(String, Fields)> {
     let outputs = sorted(app, tenant);
@@ -280,9 +277,6 @@ pub(super) fn export(
         let mut fields = into_fields(settings.target.to_redacted_json());
         for default in fields_with_defaults(app, &complete) {
             fields.remove(&default);
-        }
-        if matches!(form, PluginForm::Digest) {
-            output_series::remove_from(&mut fields);
         }
         let mut rendered = Value::from(fields);
         SecretPath::new(&["output", &**name], &qualifier).replace_redacted(&mut rendered, &complete.into(), secrets);

@@ -54,7 +54,7 @@ impl PlannedPluginRef {
 /// Settings with more values stay JSON text in an export, because a tree of them would take too much memory.
 const MAX_SETTINGS_NODES: usize = 2_000;
 
-/// Also writes a filter's default unit, so that a new gateway accepts the export.
+/// Also writes a filter's default unit, so that references are equal with and without it.
 pub(super) fn render_ref(label: &str, named: &PluginRef) -> Value {
     render_as_stored(label, with_reported_unit(named).as_ref().unwrap_or(named))
 }

@@ -117,15 +117,12 @@ impl PluginCatalog {
 pub(super) struct PluginLabels {
     /// The name of the table for each plugin name and version.
     pub(super) by_version: BTreeMap<(String, u32), String>,
-    /// A hash omits the defaults that an export writes, because an upgrade must not look like a local edit.
-    pub(super) is_for_hash: bool,
 }
 
 impl PluginLabels {
     pub(super) fn render(&self, named: &PluginRef) -> Value {
         let label = named.version.and_then(|version| self.by_version.get(&(named.plugin.clone(), version)));
-        let label = label.unwrap_or(&named.plugin);
-        if self.is_for_hash { render_as_stored(label, named) } else { render_ref(label, named) }
+        render_as_stored(label.unwrap_or(&named.plugin), named)
     }
 
     /// Like [`Self::render`], but keeps the site file's reader from taking a setting for a reference to a file.
@@ -144,24 +141,5 @@ fn resembles_file_reference(value: &Value) -> bool {
         Value::Object(fields) => fields.values().any(resembles_file_reference),
         Value::Array(elements) => elements.iter().any(resembles_file_reference),
         _ => false,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used, reason = "tests")]
-    use super::*;
-
-    #[test]
-    fn an_export_names_the_default_unit_of_a_filter_and_a_hash_does_not() {
-        let render = |is_for_hash, settings| {
-            let settings = PluginSettings::new(settings).unwrap();
-            let named = PluginRef { plugin: "threshold".to_owned(), version: None, settings };
-            PluginLabels { by_version: BTreeMap::new(), is_for_hash }.render(&named)["settings"].take()
-        };
-        for settings in [r#"{"value":"t","above":1}"#, r#"{"value":"t","unit":null,"above":1}"#] {
-            assert_eq!(render(false, settings), json!({"value": "t", "above": 1, "unit": "reported"}));
-        }
-        assert_eq!(render(true, r#"{"value":"t","above":1}"#), json!({"value": "t", "above": 1}));
     }
 }

@@ -165,7 +165,7 @@ pub(super) async fn export(
     refs.extend(rules.iter().filter_map(|(_, spec)| spec.plugin.clone()));
     let used: BTreeSet<_> = refs.into_iter().filter_map(|named| Some((named.plugin, named.version?))).collect();
     let mut items = Vec::new();
-    let mut labels = PluginLabels { by_version: BTreeMap::new(), is_for_hash: matches!(form, PluginForm::Digest) };
+    let mut labels = PluginLabels { by_version: BTreeMap::new() };
     for (name, versions) in app.registry.list(tenant).await? {
         // Before the bodies are read.
         caller.require(KIND.role())?;

@@ -17,7 +17,6 @@ use super::field_errors::DocumentError;
 pub(crate) use super::input_naming::mark_legacy_inputs;
 use super::item_records::Occasion;
 use super::journal::ApplyOptions;
-pub(crate) use super::journal::upgrade_stored;
 pub(crate) use super::output_series::mark_legacy_outputs;
 pub(crate) use super::plan::DataPolicy;
 pub(crate) use super::plan::ItemNames;
@@ -25,6 +24,7 @@ use super::plugins::PluginForm;
 pub(crate) use super::rules::set_default_rule_unit;
 use super::secrets::SecretForm;
 pub(crate) use super::tables::mark_legacy_tables;
+pub(crate) use super::upgrade_defaults::upgrade_stored;
 use super::{ShortHash, SiteFileReport, apply};
 use crate::AdminState;
 
