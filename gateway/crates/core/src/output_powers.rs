@@ -2,7 +2,9 @@
 
 use serde_json::{Value, json};
 use tidegate_base::message::Tenant;
+use tidegate_engine::audit::AUDIT;
 use tidegate_engine::output::target_options::OutputTarget;
+use tidegate_engine::tables::may_read_table;
 use tidegate_server::access::{DEFAULT_TENANT, Principal, Role};
 
 use crate::App;
@@ -72,7 +74,26 @@ pub fn check_subscription_change(
     gate::check_change(app, user, &[], &powers_of_readers(app, &user.tenant, topic, non_persistent, None))
 }
 
-fn powers_of_readers(
+/// Checks that the user may replace or delete a table. That changes the outputs whose plugins read it.
+pub fn check_table_change(app: &App, user: &Principal, table: &str) -> Result<(), ApiError> {
+    let mut powers = Vec::new();
+    for route in app.routes.list(&user.tenant).iter().filter(|route| may_read_table(route, table)) {
+        let topic = &route.topic;
+        powers.extend(powers_of_readers(app, &user.tenant, &topic.name, topic.non_persistent, None));
+        let subscription = app.subscription_index.get(&user.tenant, route.id);
+        if subscription.is_some_and(|subscription| subscription.apis.iter().flatten().any(|api| api == AUDIT)) {
+            let effect =
+                format!("the output '{}', which sends the audit log", topic.owning_output().unwrap_or_default());
+            powers.push(Power::of_role(effect, Role::TidegateAuditRead));
+        }
+    }
+    for power in &mut powers {
+        power.effect = format!("changing the table '{table}' of {}", power.effect);
+    }
+    gate::check_use(app, user, &powers)
+}
+
+pub(crate) fn powers_of_readers(
     app: &App,
     tenant: &Tenant,
     topic: &str,

@@ -26,7 +26,12 @@ pub async fn require<'a>(
         Err(denied) => denied,
     };
     let principal = &caller.principal;
-    let objects: BTreeSet<u64> = objects.into_iter().collect();
+    let objects = objects.into_iter().collect();
+    if owns_all(app, principal, objects).await? { Ok(principal) } else { Err(denied.into()) }
+}
+
+/// False if `objects` is empty.
+pub(crate) async fn owns_all(app: &App, principal: &Principal, objects: BTreeSet<u64>) -> sqlx::Result<bool> {
     let owned_count_query = sqlx::query_scalar(
         "SELECT count(*) FROM managed_object
          WHERE id IN (SELECT value FROM json_each(?)) AND tenant = ? AND '{' || body || '}' ->> '$.owner' = ?",
@@ -37,8 +42,5 @@ pub async fn require<'a>(
     .fetch_one(&app.store);
     // Boxed to keep this large future out of every request's state.
     let owned_count: i64 = Box::pin(owned_count_query).await?;
-    if objects.is_empty() || owned_count.cast_unsigned() < objects.len() as u64 {
-        return Err(denied.into());
-    }
-    Ok(principal)
+    Ok(!objects.is_empty() && owned_count.cast_unsigned() == objects.len() as u64)
 }

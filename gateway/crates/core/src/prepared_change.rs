@@ -4,7 +4,7 @@
 //! prepare: pass the gate, load plugins ─▶ pause ─▶ commit the rows ─▶ finish: activate the change, or drop it
 //! ```
 //!
-//! Tables, device settings and inputs decide what rules read, so a site file commits them together with its rules.
+//! Device settings and inputs decide what rules read, so a site file commits them together with its rules.
 
 use futures_util::future::BoxFuture;
 use tidegate_engine::tables::PreparedTables;
@@ -78,7 +78,7 @@ impl PreparedChange for PreparedTables<'_> {
 
     fn finish(&mut self, is_committed: bool) {
         if is_committed {
-            self.activate();
+            self.activation()();
         }
     }
 }

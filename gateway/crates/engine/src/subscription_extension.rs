@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits, for_each_element};
 use tidegate_base::{json, spec};
-use tidegate_plugin::{PluginFault, World};
+use tidegate_plugin::{PluginFault, World, is_reserved_name};
 
 /// Limit on a subscription's filters, and separately on its transforms.
 pub const MAX_PLUGINS_PER_LIST: usize = 8;
@@ -311,6 +311,13 @@ impl SubscriptionExtension {
         self.filters.iter().chain(&self.transforms).chain(&self.metadata).chain(canary)
     }
 
+    /// See [`PluginRef::keep_built_in`].
+    pub fn keep_built_ins(&mut self, stored: &Self) {
+        for named in self.filters.iter_mut().chain(&mut self.transforms) {
+            named.keep_built_in(stored.filters.iter().chain(&stored.transforms));
+        }
+    }
+
     /// The plugin at a position.
     #[must_use]
     pub fn plugin_at(&self, position: PluginPosition) -> Option<&PluginRef> {
@@ -431,6 +438,19 @@ fn parse_name(raw: &str, field: &str) -> Result<String, InvalidInput> {
 }
 
 impl PluginRef {
+    /// The version that selects the built-in plugin, even if an upload has its name. No request can give it, and loading
+    /// the plugin removes it, so it is never stored.
+    pub const BUILT_IN: u32 = 0;
+
+    /// Makes an edit keep the built-in plugin that its item has among the `stored` ones. An upload of that name must not
+    /// take the item over just because somebody has changed another field.
+    pub fn keep_built_in<'a>(&mut self, stored: impl IntoIterator<Item = &'a Self>) {
+        let is_built_in = stored.into_iter().any(|stored| stored.plugin == self.plugin && stored.version.is_none());
+        if is_built_in && self.version.is_none() && !is_reserved_name(&self.plugin) {
+            self.version = Some(Self::BUILT_IN);
+        }
+    }
+
     /// Reads well-formed JSON text, after checking it against the schema.
     pub fn parse(raw: &str) -> Result<Self, InvalidInput> {
         spec::parse(raw)

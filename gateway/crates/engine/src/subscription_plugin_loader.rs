@@ -230,8 +230,10 @@ impl SubscriptionPluginLoader<'_> {
             return Err(InvalidInput::new(&format!("{field}.plugin"), text).into());
         }
         // In a stored subscription, a plugin without a version is built in.
-        if self.mode == LoadMode::Strict || version.is_some() {
-            match self.registry.get(self.tenant, plugin, *version).await {
+        let is_built_in = version.map_or(self.mode != LoadMode::Strict, |version| version == PluginRef::BUILT_IN);
+        let version = version.filter(|_| !is_built_in);
+        if !is_built_in {
+            match self.registry.get(self.tenant, plugin, version).await {
                 Err(RegistryError::Missing { .. }) => {}
                 found => return Ok(found?),
             }
@@ -243,7 +245,7 @@ impl SubscriptionPluginLoader<'_> {
             }
             Some(built_in) => Ok(built_in?),
             None => {
-                let missing = RegistryError::Missing { name: plugin.clone(), version: *version };
+                let missing = RegistryError::Missing { name: plugin.clone(), version };
                 Err(InvalidInput::new(&format!("{field}.plugin"), missing.to_string()).into())
             }
         }
@@ -257,6 +259,7 @@ impl SubscriptionPluginLoader<'_> {
 
     /// The id of a plugin in a stored subscription.
     fn plugin_id(&self, PluginRef { plugin, version, .. }: &PluginRef) -> PluginId {
+        let version = version.filter(|version| *version != PluginRef::BUILT_IN);
         let tenant = version.map(|_| self.tenant.clone());
         PluginId { tenant, name: plugin.as_str().into(), version: version.unwrap_or(1) }
     }

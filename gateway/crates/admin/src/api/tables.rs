@@ -13,10 +13,11 @@ use serde_json::json;
 use tidegate_base::message::Tenant;
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_core::error::ApiError;
+use tidegate_core::output_powers::check_table_change;
 use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_core::prepared_change;
 use tidegate_engine::tables::{LookupTable, StoredTable, TableEdit, TableOptions, TableUpload, check_name};
-use tidegate_server::access::Role;
+use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{ok, ok_serialized};
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
@@ -206,7 +207,7 @@ async fn upload(
     let file = read_bytes(&app, &headers, body, body_limit(&app)).await?;
     let upload = TableUpload { name: name.clone(), options, author: principal.user.to_string(), file };
     let _setup_guard = app.setup_locks.lock(principal.tenant.clone()).await;
-    commit(&app, &principal.tenant, TableEdit { uploads: vec![upload], deletions: Vec::new() }).await?;
+    commit(&app, principal, TableEdit { uploads: vec![upload], deletions: Vec::new() }).await?;
     let table = app.tables.loaded().get(&principal.tenant, &name).ok_or_else(not_found)?;
     Ok(ok(&TableSummary::new(&table)))
 }
@@ -226,7 +227,11 @@ pub(crate) fn retry_after_uploads(app: &AdminState, tenant: &Tenant, previous_ta
     tokio::spawn(async move { pipeline.release(&tenant, ids).await });
 }
 
-async fn commit(app: &AdminState, tenant: &Tenant, edit: TableEdit) -> Result<(), ApiError> {
+async fn commit(app: &AdminState, user: &Principal, edit: TableEdit) -> Result<(), ApiError> {
+    let tenant = &user.tenant;
+    for name in edit.uploads.iter().map(|upload| &upload.name).chain(&edit.deletions) {
+        check_table_change(app, user, name)?;
+    }
     let previous_tables = app.tables.loaded().list(tenant);
     let mut prepared = app.tables.prepare(tenant, edit, app.clock.now_ms()).await?;
     prepared_change::commit(app, &mut prepared).await?;
@@ -253,6 +258,6 @@ async fn delete(
     let tenant = &caller.principal.tenant;
     let _setup_guard = app.setup_locks.lock(tenant.clone()).await;
     app.tables.loaded().get(tenant, &name).ok_or_else(not_found)?;
-    commit(&app, tenant, TableEdit { uploads: Vec::new(), deletions: vec![name] }).await?;
+    commit(&app, &caller.principal, TableEdit { uploads: Vec::new(), deletions: vec![name] }).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -12,7 +12,7 @@ use super::external_id::ExternalId;
 use super::external_id_index::SERIAL_TYPE;
 use super::kept_addresses::ContestedAddresses;
 use super::update::apply_name_setting;
-use super::{external_id, rule_use};
+use super::{address_rights, external_id, rule_use};
 use crate::App;
 use crate::error::ApiError;
 use crate::reported::{TargetLossPolicy, ValueObserver};
@@ -49,6 +49,7 @@ async fn store_binding(app: &App, user: &Principal, object_id: u64, id: &Externa
     }
     app.inventory.site_prefixes().check(tenant, &id.value).map_err(ApiError::unprocessable)?;
     rule_use::check_address_settings(app, user, object_id, &id.value).await?;
+    address_rights::check_binding(app, user, object_id, id).await?;
     let mut contested = ContestedAddresses::default();
     contested.check(app, tenant, &id.value).await?;
     let mut statements = contested.statements(tenant);
@@ -101,6 +102,6 @@ pub async fn unbind(app: &App, user: &Principal, id: &ExternalId) -> Result<(), 
 async fn check_unbinding(app: &App, user: &Principal, id: &ExternalId) -> Result<u64, ApiError> {
     let device = external_id::find(&app.store, user.tenant.as_str(), id).await?.ok_or_else(not_found)?;
     rule_use::check_address_settings(app, user, device, &id.value).await?;
-    rule_use::check_unbinding(app, user, &id.value)?;
+    address_rights::check_unbinding(app, user, device, id).await?;
     Ok(device)
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use tidegate_base::message::{Action, Tenant};
 use tidegate_engine::audit;
 use tidegate_engine::writer::Change;
-use tidegate_server::access::{Principal, Role};
+use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::problem::Problem;
 
@@ -16,10 +16,10 @@ use super::former_addresses::FormerAddress;
 use super::hierarchy::TraversalLimitExceeded;
 use super::relation::{LinkKind, LinkSide, Relation};
 use super::storage::{build_message, load, submit};
-use super::{managed_object, rule_use};
+use super::{address_rights, managed_object, rule_use};
 use crate::error::ApiError;
 use crate::fields::deletion_body;
-use crate::output_powers::check_readers;
+use crate::gate;
 use crate::processing_mode::ProcessingOptions;
 use crate::reported::{FinishSecuring, TargetLossPolicy};
 use crate::subscriptions::subscription_changes::deactivate_for_sources;
@@ -59,7 +59,8 @@ pub async fn delete_with_descendants(
         if to_delete.is_subset(&locked) {
             ownership::require(app, caller, Role::InventoryAdmin, to_delete.iter().copied()).await?;
             rule_use::check_deletion(app, &caller.principal, &to_delete).await?;
-            check_subscriptions(app, &caller.principal, &to_delete)?;
+            let powers = address_rights::powers_of_outputs_naming(app, tenant, to_delete.iter().copied());
+            gate::check_use(app, &caller.principal, &powers)?;
             if let Some(rules) = rules.take() {
                 // The devices confirm their commands with reports, which need the locks.
                 drop(lock);
@@ -115,16 +116,6 @@ async fn collect_deletions(
         }
     }
     Ok(to_delete)
-}
-
-/// The subscriptions of these devices are deleted with them.
-fn check_subscriptions(app: &App, user: &Principal, devices: &BTreeSet<u64>) -> Result<(), ApiError> {
-    let subscriptions =
-        app.subscription_index.list(&user.tenant, |known| known.source.is_some_and(|id| devices.contains(&id)));
-    for subscription in subscriptions {
-        check_readers(app, user, &subscription.subscription, subscription.non_persistent, None)?;
-    }
-    Ok(())
 }
 
 /// Deletes the objects and publishes a notification for each, `root` last.

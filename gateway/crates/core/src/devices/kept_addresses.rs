@@ -1,12 +1,13 @@
 //! Keeps an address that is in use from passing to another device.
 //!
 //! External ids of different types may have the same value, and binding one needs few rights. Without this, a new
-//! device could become a rule's sensor, or make the sensor's address ambiguous.
+//! device could become a rule's sensor or an output's device, or make the address ambiguous.
 
 use tidegate_base::message::Tenant;
 use tidegate_store::{Statement, Value};
 
 use super::address::candidates;
+use super::address_rights::is_selected;
 use crate::App;
 
 /// The addresses that new external ids would take from their devices.
@@ -17,7 +18,8 @@ impl ContestedAddresses {
     /// Call this before an external id with the value `address` is bound.
     pub(super) async fn check(&mut self, app: &App, tenant: &Tenant, address: &str) -> sqlx::Result<()> {
         let is_in_use = app.device_settings.get(tenant, address).is_some()
-            || app.observer().is_some_and(|rules| rules.uses_address(tenant, address));
+            || app.observer().is_some_and(|rules| rules.uses_address(tenant, address))
+            || is_selected(app, tenant, address);
         if is_in_use
             && !app.inventory.site_prefixes().covers(tenant, address)
             && let [device] = candidates(app, tenant, address).await?[..]

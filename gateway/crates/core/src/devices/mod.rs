@@ -1,6 +1,7 @@
 //! The device registry: managed objects, their hierarchy, their external ids and their availability.
 
 pub mod address;
+mod address_rights;
 pub mod attributes;
 pub mod availability;
 pub mod binding;

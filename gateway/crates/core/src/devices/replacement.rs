@@ -21,10 +21,12 @@ use tidegate_base::text::shorten;
 use tidegate_engine::audit;
 use tidegate_engine::pipeline::PipelineRequest;
 use tidegate_plugin::SourceDirectory as _;
+use tidegate_server::access::Principal;
 use tidegate_server::http::caller::Caller;
 use tidegate_store::{Statement, Value};
 
 use super::address::candidates;
+use super::address_rights::powers_of_outputs_naming;
 use super::external_id::ExternalId;
 use super::external_id_index::{ADDRESS_TYPE, SERIES_ID_TYPE};
 use super::former_addresses::FormerAddress;
@@ -42,7 +44,7 @@ use crate::fields::parse_id_address;
 use crate::mixed_batch::{self, ParsedObject, reported};
 use crate::parsed_object::ObjectLimits;
 use crate::reported::{Reaction, ValueReport};
-use crate::{App, exchange_statements};
+use crate::{App, exchange_statements, gate};
 
 /// The type of the external ids with which a device keeps its other addresses.
 const ALIAS_TYPE: &str = "tidegate_Alias";
@@ -73,8 +75,11 @@ fn names_hardware(id: &ExternalId) -> bool {
 }
 
 impl Replacement {
-    /// Plans to move the device `old` to the hardware of the device `new`. The caller must check access to both.
-    pub async fn plan(app: &App, tenant: &Tenant, old: u64, new: u64) -> Result<Self, ApiError> {
+    /// Plans to move the device `old` to the hardware of the device `new`. The caller must check access to both,
+    /// and the rights for their rules.
+    pub async fn plan(app: &App, user: &Principal, old: u64, new: u64) -> Result<Self, ApiError> {
+        let tenant = &user.tenant;
+        gate::check_change(app, user, &[], &powers_of_outputs_naming(app, tenant, [old, new]))?;
         let old_ids = app.inventory.external_ids(old);
         let new_ids = app.inventory.external_ids(new);
         check_devices(app, tenant, old == new, &old_ids, &new_ids).map_err(ApiError::unprocessable)?;

@@ -32,7 +32,11 @@ impl DeviceAddresses {
         Ok(Self { id, external_ids })
     }
 
-    fn contains(&self, address: &str) -> bool {
+    pub(super) fn has_external_ids(&self) -> bool {
+        !self.external_ids.is_empty()
+    }
+
+    pub(super) fn contains(&self, address: &str) -> bool {
         self.external_ids.contains(address) || parse_id_address(address).is_some_and(|id| self.id == Some(id))
     }
 
@@ -43,14 +47,13 @@ impl DeviceAddresses {
     }
 }
 
-fn powers_of_rules(app: &App, tenant: &Tenant, action: &str, selects: &dyn Fn(&str, &str) -> bool) -> Vec<Power> {
+pub(super) fn powers_of_rules(
+    app: &App,
+    tenant: &Tenant,
+    action: &str,
+    selects: &dyn Fn(&str, &str) -> bool,
+) -> Vec<Power> {
     app.observer().map(|rules| rules.powers_of_rules(tenant, action, selects)).unwrap_or_default()
-}
-
-/// Checks that the user may take an address away from the rules that name it.
-pub(super) fn check_unbinding(app: &App, user: &Principal, address: &str) -> Result<(), ApiError> {
-    let action = format!("removing the address '{address}'");
-    gate::check_use(app, user, &powers_of_rules(app, &user.tenant, &action, &|named, _| named == address))
 }
 
 /// Checks that the user may give a device the settings of an address, or take them away. A device without readings can

@@ -146,7 +146,8 @@ impl Replay {
         let started = Instant::now();
         let mut messages = Vec::new();
         let mut bytes = 0;
-        let mut result = self.check_subscriptions();
+        let progress_before = self.progress.clone();
+        let mut result = if self.is_outdated() { Err(self.outdated_error()) } else { Ok(()) };
         // Stop at half the number, so that the last batches do not become tiny.
         while result.is_ok()
             && self.progress.outcome.is_none()
@@ -159,6 +160,13 @@ impl Replay {
             result = self.advance(limits.messages - count_before, &mut messages).await;
             bytes += messages[count_before..].iter().map(|message| message.frame.len()).sum::<usize>();
         }
+        // A site file can have changed the plugins during this step, and their old copies have then read its new tables.
+        if self.is_outdated() {
+            messages.clear();
+            self.set_aside.clear();
+            self.progress = progress_before;
+            result = Err(self.outdated_error());
+        }
         self.progress.results += messages.len() as u64;
         self.progress.ignored_faults += self.evaluator.take_ignored_faults();
         match result {
@@ -169,15 +177,16 @@ impl Replay {
         Ok(messages)
     }
 
-    fn check_subscriptions(&self) -> Result<(), StepError> {
+    fn is_outdated(&self) -> bool {
         let ids = self.spec.subscriptions.iter().copied();
-        if ReplaySubject::of_ids(&self.app, &self.caller.principal.tenant, ids).digest() == self.spec.digest {
-            return Ok(());
-        }
+        ReplaySubject::of_ids(&self.app, &self.caller.principal.tenant, ids).digest() != self.spec.digest
+    }
+
+    fn outdated_error(&self) -> StepError {
         let restart = self.spec.restart_time(self.progress.position().time_ms);
-        Err(StepError::Permanent(format!(
+        StepError::Permanent(format!(
             "The selection or the plugins were changed or deleted meanwhile. Replay the rest from {restart}."
-        )))
+        ))
     }
 
     /// Runs the timers that are due next, or else evaluates one batch.

@@ -10,10 +10,12 @@ use futures_util::future::BoxFuture;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_engine::audit::View;
-use tidegate_engine::pipeline::{OrphanedState, RouteChange, RouteChangeError};
+use tidegate_engine::pipeline::{JointChange, OrphanedState, RouteChange, RouteChangeError};
+use tidegate_engine::routing_table::SubscriptionRoute;
 use tidegate_engine::subscription_extension::{PluginPosition, SubscriptionExtension};
 use tidegate_engine::subscription_plugin_loader::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
-use tidegate_engine::writer::WriteError;
+use tidegate_engine::tables::PreparedTables;
+use tidegate_engine::writer::{Change, WriteError};
 use tidegate_store::{Statement, Value};
 
 use super::queues;
@@ -135,17 +137,93 @@ pub fn update<'a>(
     orphaned_state: OrphanedState,
 ) -> BoxFuture<'a, Result<SubscriptionExtension, SubscriptionError>> {
     Box::pin(async move {
-        check_can_update(app, tenant, &subscription)?;
-        let loader = strict_loader(app, tenant);
-        let route = build_route(loader, &subscription, extension).await?;
+        let update = PreparedUpdate::load(app, tenant, subscription, extension, orphaned_state).await?;
         let _subscription_guard = app.subscription_lock.lock().await;
-        loader.ensure_not_deleted(route.extension.plugins()).await?;
+        let change = update.into_route_change(app, tenant).await?;
+        let route = change.route.clone();
+        app.pipeline.change_route(change).await?;
+        retry_held(app, tenant, vec![route.id]);
+        Ok(route.extension.clone())
+    })
+}
+
+/// Updates and deletes subscriptions in the commit of the tables that they read, and between the same two messages.
+pub fn change_with_tables<'a>(
+    app: &'a App,
+    tenant: &'a Tenant,
+    updates: Vec<PreparedUpdate>,
+    deletions: Vec<u64>,
+    tables: &'a PreparedTables<'_>,
+) -> BoxFuture<'a, Result<(), SubscriptionError>> {
+    Box::pin(async move {
+        let _subscription_guard = app.subscription_lock.lock().await;
+        let mut routes = Vec::new();
+        for update in updates {
+            routes.push(update.into_route_change(app, tenant).await?);
+        }
+        let updated_ids = routes.iter().map(|change| change.route.id).collect();
+        let mut rows = tables.audit_and_build_rows();
+        for subscription in deletions.iter().filter_map(|id| app.subscription_index.get(tenant, *id)) {
+            // The deletion of the output has its own entry.
+            if !subscription.belongs_to_output() {
+                subscription.audit_change(active_view(app, tenant, subscription.id), None);
+            }
+            rows.join_rows(Change::deleting_rows(vec![delete_statement(subscription.id)]));
+        }
+        let activate_tables = tables.activation();
+        let index = app.subscription_index.clone();
+        let routing_table = app.routes.clone();
+        let owner = tenant.clone();
+        let activate = Box::new(move || {
+            for id in deletions {
+                index.remove(&owner, id);
+                routing_table.remove(&owner, id);
+            }
+            activate_tables();
+        });
+        app.pipeline.change_jointly(tenant, JointChange { routes, rows, activate }).await?;
+        queues::remove_orphaned(app).await;
+        retry_held(app, tenant, updated_ids);
+        Ok(())
+    })
+}
+
+/// An update of a subscription whose plugins are loaded.
+pub struct PreparedUpdate {
+    subscription: Subscription,
+    route: SubscriptionRoute,
+    orphaned_state: OrphanedState,
+}
+
+impl PreparedUpdate {
+    /// Takes the arguments of [`update`], and changes nothing yet.
+    pub fn load<'a>(
+        app: &'a App,
+        tenant: &'a Tenant,
+        subscription: Subscription,
+        mut extension: SubscriptionExtension,
+        orphaned_state: OrphanedState,
+    ) -> BoxFuture<'a, Result<Self, SubscriptionError>> {
+        Box::pin(async move {
+            check_can_update(app, tenant, &subscription)?;
+            if let Some(active) = app.routes.get(tenant, subscription.id) {
+                extension.keep_built_ins(&active.extension);
+            }
+            let route = build_route(strict_loader(app, tenant), &subscription, extension).await?;
+            Ok(Self { subscription, route, orphaned_state })
+        })
+    }
+
+    /// The caller holds the subscription lock until the change is made.
+    async fn into_route_change(self, app: &App, tenant: &Tenant) -> Result<RouteChange, SubscriptionError> {
+        let Self { subscription, route, orphaned_state } = self;
+        strict_loader(app, tenant).ensure_not_deleted(route.extension.plugins()).await?;
         let active = app.routes.get(tenant, route.id).ok_or(SubscriptionError::NotFound)?;
         let route = Arc::new(route.continuing(&active).map_err(SubscriptionError::CanaryRunning)?);
-        let (id, extension) = (route.id, route.extension.clone());
-        let statements = vec![update_statement(tenant, &subscription, &extension)];
-        subscription.audit_change(active_view(app, tenant, id), Some(subscription.audit_view(&extension)));
-        let (index, owner) = (app.subscription_index.clone(), tenant.clone());
+        let statements = vec![update_statement(tenant, &subscription, &route.extension)];
+        subscription.audit_change(active_view(app, tenant, route.id), Some(subscription.audit_view(&route.extension)));
+        let index = app.subscription_index.clone();
+        let owner = tenant.clone();
         let adds_states = subscription.include_states && active.extension.include_states != Some(true);
         let update_selector = Box::new(move || {
             index.replace(&owner, subscription);
@@ -153,11 +231,17 @@ pub fn update<'a>(
                 index.resend_states(&owner);
             }
         });
-        app.pipeline.change_route(RouteChange { route, statements, orphaned_state, update_selector }).await?;
-        let (pipeline, tenant) = (app.pipeline.clone(), tenant.clone());
-        tokio::spawn(async move { pipeline.release(&tenant, [id]).await });
-        Ok(extension)
-    })
+        Ok(RouteChange { route, statements, orphaned_state, update_selector })
+    }
+}
+
+fn retry_held(app: &App, tenant: &Tenant, subscriptions: Vec<u64>) {
+    if subscriptions.is_empty() {
+        return;
+    }
+    let pipeline = app.pipeline.clone();
+    let tenant = tenant.clone();
+    tokio::spawn(async move { pipeline.release(&tenant, subscriptions).await });
 }
 
 /// Deletes the tenant's subscriptions that `select` accepts, and returns their number. Their topics remain if they
@@ -172,19 +256,21 @@ pub async fn delete(
     if subscriptions.is_empty() {
         return Ok(0);
     }
-    let deletion = |subscription: &Arc<Subscription>| Statement {
-        sql: "DELETE FROM subscription WHERE id = ?",
-        values: vec![Value::Int(subscription.id.cast_signed())],
-    };
     for subscription in &subscriptions {
         subscription.audit_change(active_view(app, tenant, subscription.id), None);
     }
-    app.writer.delete_rows(subscriptions.iter().map(deletion).collect()).await?;
+    app.writer
+        .delete_rows(subscriptions.iter().map(|subscription| delete_statement(subscription.id)).collect())
+        .await?;
     for subscription in &subscriptions {
         app.deactivate_subscription(tenant, subscription.id);
     }
     queues::remove_orphaned(app).await;
     Ok(subscriptions.len())
+}
+
+fn delete_statement(id: u64) -> Statement {
+    Statement { sql: "DELETE FROM subscription WHERE id = ?", values: vec![Value::Int(id.cast_signed())] }
 }
 
 /// Returns the statement that stores a changed subscription.

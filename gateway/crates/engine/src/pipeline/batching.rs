@@ -101,7 +101,8 @@ impl PipelineState {
     async fn apply_change(&self, change: SubscriptionChange) {
         // The caller may have stopped waiting.
         match change {
-            SubscriptionChange::Route((change, admission, reply)) => {
+            SubscriptionChange::Route(queued) => {
+                let (change, admission, reply) = *queued;
                 drop(reply.send(admission.enter(self.apply_route_change(change)).await));
             }
             SubscriptionChange::ResetState((reset, reply)) => drop(reply.send(self.apply_reset(reset).await)),

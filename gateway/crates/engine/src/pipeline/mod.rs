@@ -39,7 +39,7 @@ use release_held::ReleaseRequest;
 pub use release_held::{DISCARDED_REASON, ReleaseSummary};
 pub use replay::{EvaluationError, PastMessage, ReplayEvaluator, ReplayPurpose, ReplayResult};
 use route_change::QueuedRouteChange;
-pub use route_change::{OrphanedState, RouteChange, RouteChangeError};
+pub use route_change::{JointChange, OrphanedState, RouteChange, RouteChangeError};
 use state_reset::QueuedReset;
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::{Message, Tenant};
@@ -153,7 +153,7 @@ struct TenantQueue {
 
 /// A change that must happen between two batches.
 enum SubscriptionChange {
-    Route(QueuedRouteChange),
+    Route(Box<QueuedRouteChange>),
     ResetState(QueuedReset),
     /// Reports that the queue has stopped, and waits until the receiver resolves.
     Pause(oneshot::Sender<()>, oneshot::Receiver<()>),

@@ -2,13 +2,14 @@
 //!
 //! Both refer to plugins by position: a held message has the number of filters that it has passed, and a state has the
 //! index of its processor. The change therefore runs in the tenant's task, between two batches, and renumbers them in
-//! the commit that stores the subscription.
+//! the commit that stores the subscription. Several routes can share that commit with the tables that they read.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use tidegate_base::message::Tenant;
 use tidegate_plugin::PluginInstance;
-use tidegate_store::{Statement, Value, WriteEffect};
+use tidegate_store::{Statement, Value};
 use tokio::sync::oneshot;
 
 use super::{Pipeline, PipelineState, SubscriptionChange};
@@ -40,6 +41,16 @@ pub struct RouteChange {
     pub update_selector: Box<dyn FnOnce() + Send>,
 }
 
+/// Changes of one tenant that share a commit, and take effect between the same two messages.
+pub struct JointChange {
+    /// The routes to replace.
+    pub routes: Vec<RouteChange>,
+    /// The other rows, such as those of tables.
+    pub rows: Change,
+    /// Activates those rows. It is called after the routes are replaced, and before the next message is evaluated.
+    pub activate: Box<dyn FnOnce() + Send>,
+}
+
 /// Why a route was not replaced. Nothing has changed.
 #[derive(Debug, thiserror::Error)]
 pub enum RouteChangeError {
@@ -59,7 +70,7 @@ pub enum RouteChangeError {
     Refused(#[from] WriteError),
 }
 
-pub(super) type QueuedRouteChange = (RouteChange, StoreAdmission, oneshot::Sender<Result<(), RouteChangeError>>);
+pub(super) type QueuedRouteChange = (JointChange, StoreAdmission, oneshot::Sender<Result<(), RouteChangeError>>);
 
 impl Pipeline {
     /// Stores a changed subscription and activates its route. Each message takes either the old or the new route. The
@@ -67,12 +78,25 @@ impl Pipeline {
     ///
     /// # Errors
     /// See [`RouteChangeError`].
-    pub async fn change_route(&self, mut change: RouteChange) -> Result<(), RouteChangeError> {
-        audit::attach(&mut change.statements, WriteEffect::Grows);
+    pub async fn change_route(&self, change: RouteChange) -> Result<(), RouteChangeError> {
+        let tenant = change.route.topic.tenant.clone();
+        let joint = JointChange { routes: vec![change], rows: Change::default(), activate: Box::new(|| ()) };
+        self.change_jointly(&tenant, joint).await
+    }
+
+    /// Like [`Pipeline::change_route`], for several routes and what they depend on.
+    ///
+    /// # Errors
+    /// See [`RouteChangeError`].
+    pub async fn change_jointly(&self, tenant: &Tenant, mut change: JointChange) -> Result<(), RouteChangeError> {
+        for route in &mut change.routes {
+            change.rows.join_rows(Change::writing_rows(std::mem::take(&mut route.statements)));
+        }
+        audit::attach(&mut change.rows.statements, change.rows.effect);
         let (reply, result) = oneshot::channel();
-        let changes = self.queue(&change.route.topic.tenant).changes.clone();
+        let changes = self.queue(tenant).changes.clone();
         // If the queue is closed, dropping the request also drops its reply channel.
-        drop(changes.send(SubscriptionChange::Route((change, StoreAdmission::current(), reply))).await);
+        drop(changes.send(SubscriptionChange::Route(Box::new((change, StoreAdmission::current(), reply)))).await);
         result.await.unwrap_or(Err(WriteError::Stopping.into()))
     }
 
@@ -87,27 +111,39 @@ impl Pipeline {
 }
 
 impl PipelineState {
-    pub(super) async fn apply_route_change(&self, change: RouteChange) -> Result<(), RouteChangeError> {
-        let RouteChange { route, mut statements, orphaned_state, update_selector } = change;
-        let tenant = &route.topic.tenant;
+    pub(super) async fn apply_route_change(&self, change: JointChange) -> Result<(), RouteChangeError> {
+        let JointChange { routes, mut rows, activate } = change;
         // Messages held by earlier batches only appear in memory once they are committed.
         self.writer.wait_until_written().await;
-        let old = self.routes.get(tenant, route.id).ok_or(RouteChangeError::Deleted)?;
-        let positions = transform_positions(&old.extension.transforms, &route.extension.transforms);
-        if orphaned_state == OrphanedState::Refuse {
-            self.check_state_is_kept(&old, &positions)?;
-        }
-        if self.topics.held_statistics(&route.topic, route.id).messages > 0 {
-            statements.extend(renumber_held_messages(&old, &route));
+        let mut predecessors = Vec::new();
+        for RouteChange { route, orphaned_state, .. } in &routes {
+            let old = self.routes.get(&route.topic.tenant, route.id).ok_or(RouteChangeError::Deleted)?;
+            let positions = transform_positions(&old.extension.transforms, &route.extension.transforms);
+            if *orphaned_state == OrphanedState::Refuse {
+                self.check_state_is_kept(&old, &positions)?;
+            }
+            predecessors.push((old, positions));
         }
         let moves = StateTransaction::new(TransactionKind::Internal);
-        if let Some(state) = self.routes.existing_state(tenant, route.id) {
-            state.move_processors(&moves, |step| positions.get(step).copied().flatten());
-            state.inherit_across_versions(&moves, &old, &route);
+        for (RouteChange { route, .. }, (old, positions)) in routes.iter().zip(predecessors) {
+            if self.topics.held_statistics(&route.topic, route.id).messages > 0 {
+                rows.statements.extend(renumber_held_messages(&old, route));
+            }
+            if let Some(state) = self.routes.existing_state(&route.topic.tenant, route.id) {
+                state.move_processors(&moves, |step| positions.get(step).copied().flatten());
+                state.inherit_across_versions(&moves, &old, route);
+            }
         }
-        self.writer.commit(Change { states: Some(moves), ..Change::writing_rows(statements) }).await?;
-        update_selector();
-        if self.routes.replace(route) { Ok(()) } else { Err(RouteChangeError::Deleted) }
+        self.writer.commit(Change { states: Some(moves), ..rows }).await?;
+        let mut result = Ok(());
+        for RouteChange { route, update_selector, .. } in routes {
+            update_selector();
+            if !self.routes.replace(route) {
+                result = Err(RouteChangeError::Deleted);
+            }
+        }
+        activate();
+        result
     }
 
     fn check_state_is_kept(

@@ -12,6 +12,7 @@ mod limits;
 mod options;
 mod reader;
 mod registry;
+mod route_use;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -20,4 +21,5 @@ pub use self::directory::{LoadedTables, LocalTables, StoredTable};
 pub use self::limits::{TableLimits, check_name};
 pub use self::options::TableOptions;
 pub use self::registry::{PreparedTables, TableEdit, TableError, TableRegistry, TableUpload};
+pub use self::route_use::may_read_table;
 pub use self::table::{LookupTable, TableFormat};

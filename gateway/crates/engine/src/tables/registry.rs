@@ -45,7 +45,7 @@ pub struct TableEdit {
 
 /// A [`TableEdit`] that only has to be committed and activated.
 pub struct PreparedTables<'a> {
-    loaded: &'a LoadedTables,
+    loaded: &'a Arc<LoadedTables>,
     tenant: Tenant,
     uploads: Vec<(Arc<StoredTable>, Bytes)>,
     deletions: Vec<String>,
@@ -72,13 +72,19 @@ impl PreparedTables<'_> {
         change
     }
 
-    /// Shows the committed tables to plugins.
-    pub fn activate(&self) {
-        for (table, _) in &self.uploads {
-            self.loaded.insert(&self.tenant, table.clone());
-        }
-        for name in &self.deletions {
-            self.loaded.remove(&self.tenant, name);
+    /// Returns the function that shows the tables to plugins. Call it after the commit, and before this is dropped.
+    pub fn activation(&self) -> impl FnOnce() + Send + use<> {
+        let loaded = Arc::clone(self.loaded);
+        let tenant = self.tenant.clone();
+        let uploads: Vec<_> = self.uploads.iter().map(|(table, _)| table.clone()).collect();
+        let deletions = self.deletions.clone();
+        move || {
+            for table in uploads {
+                loaded.insert(&tenant, table);
+            }
+            for name in deletions {
+                loaded.remove(&tenant, &name);
+            }
         }
     }
 }

@@ -315,14 +315,16 @@ impl ActiveInput {
     pub(super) async fn load_new(
         loader: SubscriptionPluginLoader<'_>,
         id: u64,
-        spec: InputSpec,
+        mut spec: InputSpec,
         previous: Option<&InputSpec>,
     ) -> Result<Self, PluginLoadError> {
+        spec.decoder.keep_built_in(previous.map(|previous| &previous.decoder));
         let mut active = Self::load(loader, id, spec).await?;
         active.spec.separate_secrets(active.decoder.secret_settings(), previous)?;
         if active.spec.decoder.settings.as_str() == active.decoder.settings() {
             return Ok(active);
         }
+        active.spec.decoder.version.get_or_insert(PluginRef::BUILT_IN);
         Self::load(loader, id, active.spec).await
     }
 

@@ -216,7 +216,10 @@ pub(crate) async fn update(
     }
     let route = match extension {
         None => None,
-        Some(extension) => {
+        Some(mut extension) => {
+            if let Some(active) = app.routes.get(&caller.tenant, subscription.row_id) {
+                extension.keep_built_ins(&active.extension);
+            }
             let loader =
                 SubscriptionPluginLoader { registry: &app.registry, tenant: &caller.tenant, mode: LoadMode::Strict };
             Some(build_route(loader, &subscription, extension).await?)

@@ -335,6 +335,15 @@ impl Plugin {
         self.imports().iter().any(|name| name.starts_with(&prefix))
     }
 
+    /// Whether it imports the function that looks up rows. A plugin that is not loaded may do so.
+    #[must_use]
+    pub fn may_read_tables(&self) -> bool {
+        match self.0.script_module() {
+            Some(script) => script.imports.iter().any(|(name, _)| matches!(name.as_str(), "lookup" | "*")),
+            None => self.load_fault().is_some() || self.imports_interface("tables"),
+        }
+    }
+
     /// Whether it is JavaScript, and not a component.
     #[must_use]
     pub fn is_script(&self) -> bool {

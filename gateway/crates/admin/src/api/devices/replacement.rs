@@ -84,7 +84,7 @@ async fn replace(
         error
     });
     let new = new?.id;
-    let replacement = Replacement::plan(&app, tenant, old, new).await?;
+    let replacement = Replacement::plan(&app, &caller.principal, old, new).await?;
     if replacement.is_earlier_replacement(&app, &new_address) {
         let message =
             format!("'{new_address}' has already replaced the hardware of '{}'.", address_of(&app, tenant, new).await?);
