@@ -224,9 +224,9 @@ groups:
         expr: tidegate_plugin_quarantined > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} plugins on {{ $labels.instance }} are quarantined because they failed too often."
+          summary: "{{ $value }} uses of plugins on {{ $labels.instance }} are quarantined because they failed too often."
           description: >-
-            Quarantined plugins are not called. `tidegate plugin list` shows them. Upload a fixed version, or lift the
+            Their messages are held. `tidegate status` names each item. Correct its settings or its plugin, or lift the
             quarantine with `tidegate plugin release NAME --version N`.
 
       - alert: TidegatePluginFails

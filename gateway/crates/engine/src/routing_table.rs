@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::{SourceId, Tenant};
-use tidegate_plugin::{PluginId, PluginInstance, World};
+use tidegate_plugin::{PluginId, PluginInstance, UseItem, World};
 use tidegate_store::StoreError;
 
 use super::backlog::{QueueOrigin, TopicKey, TopicRegistry};
@@ -60,6 +60,13 @@ impl SubscriptionRoute {
     pub fn canary_for(&self, world: World, step: usize, source: &SourceId) -> Option<&ActiveCanary> {
         let canary = self.canary.as_ref().filter(|canary| (canary.world, canary.step) == (world, step))?;
         canary.covers(slot_of(source)).then_some(canary)
+    }
+
+    /// The item that the route's plugins are configured for.
+    #[must_use]
+    pub fn use_item(&self) -> UseItem {
+        let first = self.filters.iter().chain(&self.transforms).chain(&self.metadata).next();
+        first.map_or(UseItem::Subscription(self.id), |instance| instance.plugin_use().item().clone())
     }
 
     /// Whether one of the transforms is a processor.
@@ -159,7 +166,10 @@ impl SubscriptionRoute {
         for (instances, old_instances) in [(&mut self.filters, &old.filters), (&mut self.transforms, &old.transforms)] {
             let mut unused: Vec<&PluginInstance> = old_instances.iter().collect();
             for instance in instances {
-                if let Some(index) = unused.iter().position(|old| **old == *instance) {
+                if let Some(index) = unused
+                    .iter()
+                    .position(|old| **old == *instance && Arc::ptr_eq(old.plugin_use(), instance.plugin_use()))
+                {
                     instance.clone_from(unused.remove(index));
                 }
             }

@@ -3,7 +3,9 @@
 use futures_util::future::BoxFuture;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
-use tidegate_plugin::{BuiltInPlugin, Plugin, PluginError, PluginFault, PluginId, PluginInstance, TrialRunner, World};
+use tidegate_plugin::{
+    BuiltInPlugin, Plugin, PluginError, PluginFault, PluginId, PluginInstance, TrialRunner, UseItem, World,
+};
 
 use super::plugin_registry::{PluginRegistry, RegistryError};
 use super::subscription_extension::{CanarySpec, PluginRef};
@@ -92,12 +94,8 @@ impl SubscriptionPluginLoader<'_> {
     ///
     /// # Errors
     /// The error names the invalid field.
-    pub async fn load_canary(
-        &self,
-        subscription: u64,
-        canary: &mut CanarySpec,
-    ) -> Result<PluginInstance, PluginLoadError> {
-        self.load(canary.place.world, &mut canary.named, subscription, "canary").await
+    pub async fn load_canary(&self, item: UseItem, canary: &mut CanarySpec) -> Result<PluginInstance, PluginLoadError> {
+        self.load(canary.place.world, &mut canary.named, item, "canary").await
     }
 
     /// Loads each plugin in `plugin_refs`. `field` is the list's name in errors.
@@ -108,12 +106,12 @@ impl SubscriptionPluginLoader<'_> {
         &self,
         world: World,
         plugin_refs: &mut [PluginRef],
-        subscription: u64,
+        item: UseItem,
         field: &str,
     ) -> Result<Vec<PluginInstance>, PluginLoadError> {
         let mut instances = Vec::with_capacity(plugin_refs.len());
         for (index, plugin_ref) in plugin_refs.iter_mut().enumerate() {
-            instances.push(self.load(world, plugin_ref, subscription, &format!("{field}[{index}]")).await?);
+            instances.push(self.load(world, plugin_ref, item.clone(), &format!("{field}[{index}]")).await?);
         }
         Ok(instances)
     }
@@ -126,7 +124,7 @@ impl SubscriptionPluginLoader<'_> {
         &'a self,
         world: World,
         plugin_ref: &'a mut PluginRef,
-        subscription: u64,
+        item: UseItem,
         field: &'a str,
     ) -> BoxFuture<'a, Result<PluginInstance, PluginLoadError>> {
         Box::pin(async move {
@@ -140,7 +138,7 @@ impl SubscriptionPluginLoader<'_> {
             };
             check_world(&plugin, world, field)?;
             plugin_ref.version = plugin.id().tenant.as_ref().map(|_| plugin.id().version);
-            self.configure(&plugin, plugin_ref.settings.as_str(), subscription, field).await
+            self.configure(&plugin, plugin_ref.settings.as_str(), item, field).await
         })
     }
 
@@ -153,24 +151,24 @@ impl SubscriptionPluginLoader<'_> {
         &self,
         plugin: &Plugin,
         settings: &str,
-        subscription: u64,
+        item: UseItem,
         field: &str,
     ) -> Result<PluginInstance, PluginLoadError> {
         let plugins = self.registry.plugins();
         let configured = match self.mode {
-            LoadMode::Strict => plugins.configure(self.tenant, plugin, settings, subscription).await,
+            LoadMode::Strict => plugins.configure(self.tenant, plugin, settings, item.clone()).await,
             LoadMode::Placeholder | LoadMode::Lenient => {
-                plugins.configure_existing(self.tenant, plugin, settings, subscription).await
+                plugins.configure_existing(self.tenant, plugin, settings, item.clone()).await
             }
         };
         let error = match configured {
             Err(error) if self.mode != LoadMode::Strict => {
                 tracing::error!(
-                    tenant = %self.tenant, subscription, ?plugin, %error,
+                    tenant = %self.tenant, ?item, ?plugin, %error,
                     "a plugin no longer accepts its settings"
                 );
                 let unavailable = Plugin::unavailable(plugin.id().clone(), plugin.world(), &error.to_string());
-                return Ok(plugins.configure_existing(self.tenant, &unavailable, settings, subscription).await?);
+                return Ok(plugins.configure_existing(self.tenant, &unavailable, settings, item).await?);
             }
             Err(error) => error,
             Ok(instance) => return Ok(instance),

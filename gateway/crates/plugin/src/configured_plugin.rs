@@ -1,30 +1,57 @@
 //! A plugin with its settings, in one tenant.
 
-use std::fmt;
 use std::hash::{BuildHasher as _, Hash, Hasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
+use std::{fmt, ptr, slice};
 
 use tidegate_base::digest::sha256_hex;
-use tidegate_base::message::{SourceId, Tenant};
+use tidegate_base::message::{Message, SourceId, Tenant};
 
 use super::calls::outcome::{BatchResults, PluginFault, Verdict};
-use super::faults::usage_and_failures::TenantUsage;
+use super::faults::usage_and_failures::UsageCounters;
 use super::model::settable::{CommandSupport, Settable};
 use super::model::source_key::SourceKey;
 use super::sandbox::instance_cache::{StatefulPermit, state_lost_counter};
-use super::{Plugin, PluginUsage, StateStore};
+use super::uses::registry::UseLease;
+use super::uses::shared_call::SharedCall;
+use super::{Plugin, PluginUsage, PluginUse, StateStore, UseItem, UseKey};
 
-/// A plugin with its settings, in one tenant. Subscriptions with the same plugin, settings and tenant share one live
-/// instance. A plugin that may keep state in its instance gets one per subscription, and holds a permit from the limit on stateful
-/// instances.
+/// The handle of one [`PluginUse`]. Handles are equal if they share a live instance, which needs the same plugin,
+/// settings, tenant and audience. A plugin that may keep state in its instance gets one per subscription, and holds a
+/// permit from the limit on stateful instances.
 #[derive(Clone)]
 pub struct PluginInstance(
     pub(super) Arc<InstanceKey>,
     #[expect(dead_code, reason = "held so that the permit is released on drop")] Option<Arc<StatefulPermit>>,
     pub(super) CallOptions,
+    Option<Arc<UseLease>>,
 );
+
+/// Which uses may share a live instance. Whatever a guest declares, it can keep data from one call for the next.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(super) enum Audience {
+    /// The tenant's items of the same kind, whose data the same users may read.
+    Tenant,
+    /// The subscriptions of NGSI-LD, whose data needs further roles.
+    NgsiSubscriptions,
+    /// No other item.
+    Item(UseItem),
+}
+
+impl Audience {
+    pub(super) fn new(item: &UseItem, plugin: &Plugin, has_secrets: bool) -> Self {
+        let has_variables = plugin.0.script_module().is_some_and(|script| script.changes_variables);
+        match item {
+            UseItem::AuditOutput(_) => Self::Item(item.clone()),
+            _ if has_secrets || has_variables => Self::Item(item.clone()),
+            UseItem::NgsiSubscription(_) => Self::NgsiSubscriptions,
+            _ => Self::Tenant,
+        }
+    }
+}
 
 /// How the calls through one handle treat their batch. Handles that differ only in this are equal.
 #[derive(Clone, Default)]
@@ -32,6 +59,8 @@ pub(super) struct CallOptions {
     pub(super) store: Option<Arc<dyn StateStore>>,
     pub(super) stops_failed_sources: bool,
     pub(super) sets_failures_aside: bool,
+    /// Present if the call also serves other uses.
+    shared: Option<Arc<SharedCall>>,
 }
 
 pub(super) struct InstanceKey {
@@ -52,10 +81,10 @@ pub(super) struct InstanceKey {
     /// How many messages of such a guest fit in the time limit, by the cost of its last call.
     pub(super) batch_size: AtomicUsize,
     /// The tenant's total usage of the plugin.
-    pub(super) usage: Arc<TenantUsage>,
-    /// The usage by the subscription that this handle was configured for. Equal instances of other subscriptions have
-    /// their own.
-    pub(super) subscription_usage: TenantUsage,
+    pub(super) usage: Arc<UsageCounters>,
+    /// The use that this handle was configured for. Equal handles of other items have their own.
+    pub(super) plugin_use: Arc<PluginUse>,
+    pub(super) audience: Audience,
     /// Whether the verdict depends only on the API, action and type of a message.
     pub(super) is_cacheable: bool,
     /// Whether configuration may take longer than the time limit of a call.
@@ -69,12 +98,55 @@ pub(super) struct InstanceKey {
 
 impl PluginInstance {
     pub(super) fn new(key: InstanceKey, permit: Option<StatefulPermit>) -> Self {
-        Self(Arc::new(key), permit.map(Arc::new), CallOptions::default())
+        Self(Arc::new(key), permit.map(Arc::new), CallOptions::default(), None)
     }
 
-    /// A handle for use as a lookup key, which does not hold the permit.
+    /// Returns a handle that keeps its use in existence.
+    pub(super) fn with_lease(mut self, lease: Arc<UseLease>) -> Self {
+        self.3 = Some(lease);
+        self
+    }
+
+    /// The use that this handle was configured for.
+    #[must_use]
+    pub fn plugin_use(&self) -> &Arc<PluginUse> {
+        &self.0.plugin_use
+    }
+
+    /// Returns a handle for one call that serves several equal handles. Each message comes with their uses that have
+    /// selected it, of which there must be at least one.
+    #[must_use]
+    pub fn shared_by<'a, U>(mut self, messages: impl Iterator<Item = (&'a Arc<Message>, U)>) -> Self
+    where
+        U: Iterator<Item = &'a Arc<PluginUse>> + Clone,
+    {
+        self.2.shared = Some(Arc::new(SharedCall::new(messages)));
+        self
+    }
+
+    /// The uses for which this message is evaluated. Never empty.
+    pub(super) fn uses_of<M>(&self, message: &Arc<M>) -> &[Arc<PluginUse>] {
+        let shared = self.2.shared.as_ref().and_then(|shared| shared.uses_of(message));
+        shared.unwrap_or(slice::from_ref(&self.0.plugin_use))
+    }
+
+    /// Splits messages into runs that have the same uses.
+    pub(super) fn by_uses<'a, M>(
+        &'a self,
+        messages: &'a [Arc<M>],
+    ) -> impl Iterator<Item = (&'a [Arc<M>], &'a [Arc<PluginUse>])> {
+        let runs = messages.chunk_by(move |message, next| ptr::eq(self.uses_of(message), self.uses_of(next)));
+        runs.map(move |run| (run, self.uses_of(&run[0])))
+    }
+
+    /// Whether the live instance may come from, or go to, a use with other settings.
+    pub(super) fn may_use_spares(&self) -> bool {
+        self.plugin().0.is_script() && !self.keeps_state() && self.0.audience == Audience::Tenant
+    }
+
+    /// A handle for use as a lookup key, which holds neither the permit nor the use in existence.
     pub(super) fn without_permit(&self) -> Self {
-        Self(Arc::clone(&self.0), None, CallOptions::default())
+        Self(Arc::clone(&self.0), None, CallOptions::default(), None)
     }
 
     /// Returns a handle whose calls use this state. Without a store, the state is empty and changes are lost.
@@ -99,7 +171,7 @@ impl PluginInstance {
         self
     }
 
-    /// Returns a handle for a batch whose failed messages are set aside. The good messages of a source then must not
+    /// Returns a handle for a batch whose failed messages are not waited for. The good messages of a source then must not
     /// wait because of its bad ones, so returned errors lead to no quarantine, and crashes are limited by their time.
     #[must_use]
     pub fn setting_failures_aside(mut self) -> Self {
@@ -125,7 +197,7 @@ impl PluginInstance {
     /// Whether the plugin is known to keep state in its instance.
     #[must_use]
     pub fn has_instance_state(&self) -> bool {
-        self.0.subscription_usage.has_instance_state()
+        self.0.plugin_use.counters.has_instance_state()
     }
 
     /// Whether a second call for a message could give another result than the first, because the instance remembers
@@ -144,13 +216,13 @@ impl PluginInstance {
 
     /// Records that the state of a source was discarded to stay within the limit on sources.
     pub fn record_evicted_source(&self) {
-        self.0.subscription_usage.record_evicted_source();
+        self.0.plugin_use.counters.record_evicted_source();
         self.0.usage.record_evicted_source();
         state_lost_counter("sources").increment(1);
     }
 
     pub(super) fn record_instance_state(&self) {
-        self.0.subscription_usage.record_instance_state();
+        self.0.plugin_use.counters.record_instance_state();
         self.0.usage.record_instance_state();
     }
 
@@ -166,15 +238,21 @@ impl PluginInstance {
         &self.0.tenant
     }
 
-    /// Whether a call of this instance has ever hit the time or memory limit.
+    /// Whether a call of this use has ever hit the time or memory limit, or this shared call has.
     pub(crate) fn has_exceeded_limits(&self) -> bool {
-        self.0.usage.has_exceeded_limits(self.0.hash)
+        self.plugin_use().has_exceeded_limits()
+            || self.2.shared.as_ref().is_some_and(|shared| shared.has_exceeded_limits.load(Relaxed))
     }
 
-    /// Moves the instance to the isolation worker if the fault is for the time or memory limit.
-    pub(super) fn isolate_if_over_limits(&self, fault: &PluginFault) {
+    /// Moves `uses`, and the rest of a shared call, to the isolation worker if the fault is for the time or memory limit.
+    pub(super) fn isolate_if_over_limits(&self, fault: &PluginFault, uses: &[Arc<PluginUse>]) {
         if matches!(fault, PluginFault::Deadline | PluginFault::Memory) {
-            self.0.usage.record_limit_exceeded(self.0.hash);
+            for plugin_use in uses {
+                plugin_use.record_limit_exceeded();
+            }
+            if let Some(shared) = &self.2.shared {
+                shared.has_exceeded_limits.store(true, Relaxed);
+            }
         }
     }
 
@@ -194,39 +272,39 @@ impl PluginInstance {
         &self.0.settings
     }
 
-    /// Records a result for this handle's subscription, with its share of the call's CPU time.
+    /// Records a result for this handle's use, with its share of the call's CPU time.
     pub fn record_result<T: Clone + Into<Verdict>>(&self, result: &Result<T, PluginFault>, cpu_time: Duration) {
         if matches!(result, Err(PluginFault::Stopped)) {
             return;
         }
         let dropped = result.clone().is_ok_and(|result| result.into() == Verdict::Drop);
-        self.0.subscription_usage.record_messages(1, usize::from(dropped));
+        self.0.plugin_use.counters.record_messages(1, usize::from(dropped));
         if let Err(fault) = result {
-            self.0.subscription_usage.record_fault(fault, 1);
+            self.plugin_use().record_fault(fault);
         }
-        self.0.subscription_usage.record_cpu_time(cpu_time);
+        self.0.plugin_use.counters.record_cpu_time(cpu_time);
     }
 
-    /// Records the evaluated results of a decoder or processor for this handle's input or subscription.
+    /// Records the evaluated results of a decoder, processor or rule for this handle's use.
     pub(super) fn record_batch<T>(&self, results: &BatchResults<T>) {
-        let usage = &self.0.subscription_usage;
+        let usage = &self.0.plugin_use.counters;
         let evaluated = || results.per_message.iter().filter(|result| !matches!(result, Err(PluginFault::Stopped)));
         usage.record_messages(evaluated().count(), 0);
         for fault in evaluated().filter_map(|result| result.as_ref().err()) {
-            usage.record_fault(fault, 1);
+            self.plugin_use().record_fault(fault);
         }
         usage.record_cpu_time(results.cpu_time);
     }
 
     /// Records that the gateway rejected a result after the call.
     pub fn record_rejected_result(&self, fault: &PluginFault) {
-        self.0.subscription_usage.record_fault(fault, 1);
+        self.plugin_use().record_fault(fault);
         self.0.usage.record_fault(fault, 1);
     }
 
     /// Records that a processor counted a message as late.
     pub fn record_late(&self) {
-        self.0.subscription_usage.record_late();
+        self.0.plugin_use.counters.record_late();
         self.0.usage.record_late();
     }
 
@@ -280,22 +358,22 @@ impl PluginInstance {
 
     /// Records a verdict that came from the cache, for a message from `source`.
     pub fn record_cached_verdict(&self, passes: bool, source: &SourceId) {
-        self.0.subscription_usage.record_messages(1, usize::from(!passes));
+        self.0.plugin_use.counters.record_messages(1, usize::from(!passes));
         self.0.usage.record_messages(1, usize::from(!passes));
-        self.0.usage.failures().record_success(source);
+        self.plugin_use().failures().record_success(source);
     }
 
     /// Records that the cache dropped a message from `source` for several subscriptions. Counts it for the plugin, but
     /// not for each subscription.
     pub fn record_cached_drops(&self, subscriptions: usize, source: &SourceId) {
         self.0.usage.record_messages(subscriptions, subscriptions);
-        self.0.usage.failures().record_success(source);
+        self.plugin_use().failures().record_success(source);
     }
 
-    /// The usage by this handle's subscription. Excludes calls and memory, which equal instances share.
+    /// See [`PluginUse::usage`].
     #[must_use]
     pub fn subscription_usage(&self) -> PluginUsage {
-        self.0.subscription_usage.snapshot()
+        self.plugin_use().usage()
     }
 
     pub(super) fn keeps_state(&self) -> bool {
@@ -314,9 +392,11 @@ impl InstanceKey {
         let id = plugin.id();
         let version = id.tenant.as_ref().map_or(0, |_| id.version);
         let identity = sha256_hex(format!("{}\n{version}\n{settings}", id.name).as_bytes());
+        let fingerprint = u32::from_str_radix(&identity[..8], 16).expect("invariant: a digest is hexadecimal");
+        let use_key = UseKey { tenant: tenant.clone(), item: UseItem::Trial, plugin: id.clone(), fingerprint };
         Self {
             configured_for: None,
-            fingerprint: u32::from_str_radix(&identity[..8], 16).expect("invariant: a digest is hexadecimal"),
+            fingerprint,
             uses_store: false,
             takes_batches: false,
             batch_size: AtomicUsize::new(usize::MAX),
@@ -326,7 +406,8 @@ impl InstanceKey {
             settings: settings.into(),
             owner,
             usage: plugin.0.tenant_usage(tenant),
-            subscription_usage: TenantUsage::default(),
+            plugin_use: Arc::new(PluginUse::new(use_key)),
+            audience: Audience::Tenant,
             is_cacheable: false,
             is_slow_to_configure: false,
             source_key: None,
@@ -334,12 +415,17 @@ impl InstanceKey {
             is_replay: false,
         }
     }
+
+    /// The identity of this plugin and its settings in `item`.
+    pub(super) fn use_key(&self, item: UseItem) -> UseKey {
+        UseKey { item, ..self.plugin_use.key().clone() }
+    }
 }
 
 impl PartialEq for PluginInstance {
     fn eq(&self, other: &Self) -> bool {
-        fn content(PluginInstance(key, ..): &PluginInstance) -> (u64, Option<u64>, &Plugin, &Tenant, &str) {
-            (key.hash, key.owner, &key.plugin, &key.tenant, &key.settings)
+        fn content(PluginInstance(key, ..): &PluginInstance) -> (u64, Option<u64>, &Audience, &Plugin, &Tenant, &str) {
+            (key.hash, key.owner, &key.audience, &key.plugin, &key.tenant, &key.settings)
         }
         Arc::ptr_eq(&self.0, &other.0) || content(self) == content(other)
     }

@@ -16,6 +16,7 @@
 //!
 //! - [`Plugins`]: loads components and scripts. [`PluginLimits`] bounds what they may use.
 //! - [`Plugin`]: loaded code. [`PluginInstance`]: that code with its settings, ready to be called.
+//! - [`PluginUse`]: the faults, quarantine and CPU time of one plugin with its settings in one item.
 //! - [`LiveDriver`], [`ExpressionBatch`] and [`TrialRunner`]: for drivers, the expressions of rules, and trials.
 //! - [`ReplayInstances`]: copies of a subscription's plugins, for replaying history.
 //! - [`model`]: the types in which decoders and drivers describe devices, values and commands.
@@ -37,6 +38,7 @@ mod settings_error;
 mod state_store;
 #[cfg(test)]
 mod tests;
+mod uses;
 mod workers;
 
 pub use tidegate_base::tls::fingerprint::Fingerprint;
@@ -82,4 +84,5 @@ pub use self::sandbox::limits::PluginLimits;
 pub use self::scripts::module::ScriptModule;
 pub use self::scripts::position::ScriptPosition;
 pub use self::state_store::{KeyWrite, STATE_IN_INSTANCE, StateStore, StateWrites};
+pub use self::uses::{PluginUse, RecentFaults, UseItem, UseKey};
 pub use self::workers::pool::MAX_DECODING_TIME;

@@ -1,7 +1,7 @@
 //! [`Plugins`], through which the gateway loads, configures and calls plugins.
 
 use std::collections::HashSet;
-use std::hash::RandomState;
+use std::hash::{BuildHasher as _, RandomState};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use super::calls::filter_transform::{FilterCall, TransformCall};
 use super::calls::metadata::MetadataCall;
 use super::calls::stateful::{ChainedInput, StatefulCall, StatefulInput};
 use super::calls::verdict_cache::VerdictCache;
-use super::configured_plugin::InstanceKey;
+use super::configured_plugin::{Audience, InstanceKey};
 use super::loading::built_ins::{COMPILED_ON_DEMAND, COMPONENTS, read_replacement};
 use super::loading::compiler::{CompilePriority, Compiler};
 use super::loading::loader::{PluginLoader, SCRIPT_RUNNER_NAME, script_runner_source};
@@ -23,11 +23,12 @@ use super::loading::wasm_source::WasmSource;
 use super::sandbox::guest::InstanceProperties;
 use super::sandbox::wasm_engine;
 use super::settings_error::prefix_field_name;
+use super::uses::registry::UseLease;
 use super::workers::pool::WorkerPool;
 use super::{
     BatchResults, BuiltInPlugin, CachedVerdicts, DeviceDirectory, NewBody, Plugin, PluginError, PluginFault, PluginId,
-    PluginInstance, PluginLimits, PluginUsage, Quarantine, RecentLog, SourceDirectory, StatefulOutcome, TableDirectory,
-    TrialResult, TrialRunner, World,
+    PluginInstance, PluginLimits, PluginUsage, PluginUse, Quarantine, RecentLog, SourceDirectory, StatefulOutcome,
+    TableDirectory, TrialResult, TrialRunner, UseItem, World,
 };
 
 /// The limit on the text of a script.
@@ -224,7 +225,7 @@ impl Plugins {
     }
 
     /// Validates the settings on the trial thread and returns the instance. A stateful instance belongs to
-    /// `subscription`.
+    /// `item`.
     ///
     /// # Errors
     /// [`PluginError::Settings`] if the guest rejects the settings; [`PluginError::Fault`] if it fails on them;
@@ -234,11 +235,11 @@ impl Plugins {
         tenant: &Tenant,
         plugin: &Plugin,
         settings: &str,
-        subscription: u64,
+        item: impl Into<UseItem>,
     ) -> Result<PluginInstance, PluginError> {
-        let (key, keeps_state) = self.validate_settings(tenant, plugin, settings, subscription).await?;
+        let (key, lease, keeps_state) = self.validate_settings(tenant, plugin, settings, item.into()).await?;
         if !keeps_state {
-            return Ok(PluginInstance::new(key, None));
+            return Ok(PluginInstance::new(key, None).with_lease(lease));
         }
         let stateful_limit = self.0.pool.stateful_limit();
         for attempt in 0..PERMIT_ATTEMPTS {
@@ -246,7 +247,7 @@ impl Plugins {
                 tokio::time::sleep(PERMIT_RETRY_INTERVAL).await;
             }
             if let Some(permit) = stateful_limit.try_acquire() {
-                return Ok(PluginInstance::new(key, Some(permit)));
+                return Ok(PluginInstance::new(key, Some(permit)).with_lease(lease));
             }
         }
         Err(PluginError::TooManyStatefulInstances(stateful_limit.max()))
@@ -261,10 +262,11 @@ impl Plugins {
         tenant: &Tenant,
         plugin: &Plugin,
         settings: &str,
-        subscription: u64,
+        item: impl Into<UseItem>,
     ) -> Result<PluginInstance, PluginError> {
-        let (key, keeps_state) = self.validate_settings(tenant, plugin, settings, subscription).await?;
-        Ok(PluginInstance::new(key, keeps_state.then(|| self.0.pool.stateful_limit().force_acquire())))
+        let (key, lease, keeps_state) = self.validate_settings(tenant, plugin, settings, item.into()).await?;
+        Ok(PluginInstance::new(key, keeps_state.then(|| self.0.pool.stateful_limit().force_acquire()))
+            .with_lease(lease))
     }
 
     /// Logs a warning if there are more stateful instances than `plugins.instances` allows.
@@ -279,26 +281,32 @@ impl Plugins {
         }
     }
 
-    /// Passes the settings to the guest for validation. Returns the instance's key, and whether the instance keeps
-    /// state.
+    /// Passes the settings to the guest for validation. Returns the instance's key, the lease of its use, and whether
+    /// the instance keeps state.
     fn validate_settings<'a>(
         &'a self,
         tenant: &'a Tenant,
         plugin: &'a Plugin,
         settings: &'a str,
-        subscription: u64,
-    ) -> BoxFuture<'a, Result<(InstanceKey, bool), PluginError>> {
+        item: UseItem,
+    ) -> BoxFuture<'a, Result<(InstanceKey, Arc<UseLease>, bool), PluginError>> {
         Box::pin(async move {
             let candidate = self.unvalidated_instance(tenant, plugin, settings)?;
-            let key = |owner| InstanceKey::new(&self.0.hasher, tenant, plugin, settings, owner);
+            let lease = self.quarantine().uses.lease(candidate.0.use_key(item.clone()));
+            let key = |owner| InstanceKey {
+                plugin_use: Arc::clone(&lease.plugin_use),
+                ..InstanceKey::new(&self.0.hasher, tenant, plugin, settings, owner)
+            };
             if plugin.load_fault().is_some() {
-                return Ok((key(None), false));
+                return Ok((key(None), lease, false));
             }
             let properties =
                 self.0.pool.configure(&candidate).await.map_err(|fault| configure_error(plugin, settings, fault))?;
             let InstanceProperties { keeps_state, uses_store, .. } = properties;
-            let mut key = key(keeps_state.then_some(subscription));
-            key.configured_for = Some(subscription);
+            let mut key = key(keeps_state.then_some(item.id()));
+            key.configured_for = Some(item.id());
+            key.audience = Audience::new(&item, plugin, !properties.commands.secret_settings.is_empty());
+            key.hash = self.0.hasher.hash_one((key.hash, &key.audience));
             key.uses_store = uses_store;
             key.takes_batches = properties.takes_batches;
             key.is_cacheable = properties.is_cacheable;
@@ -307,9 +315,9 @@ impl Plugins {
             key.commands = properties.commands;
             // Whether a script's state stays in its instance shows only when it runs.
             if keeps_state && !plugin.is_script() {
-                key.subscription_usage.record_instance_state();
+                key.plugin_use.counters.record_instance_state();
             }
-            Ok((key, keeps_state))
+            Ok((key, lease, keeps_state))
         })
     }
 
@@ -402,8 +410,12 @@ impl Plugins {
             let per_message = messages.iter().map(&mut verdict).collect::<Option<Vec<_>>>()?;
             let dropped = per_message.iter().filter(|verdict| **verdict == Ok(false)).count();
             instance.0.usage.record_messages(per_message.len(), dropped);
-            let mut failures = instance.0.usage.failures();
-            messages.iter().for_each(|message| failures.record_success(&message.source));
+            for (group, uses) in instance.by_uses(messages) {
+                for plugin_use in uses {
+                    let mut failures = plugin_use.failures();
+                    group.iter().for_each(|message| failures.record_success(&message.source));
+                }
+            }
             Some(BatchResults { per_message, cpu_time: Duration::ZERO })
         };
         let cached: Vec<_> = batches.iter().map(&mut lookup).collect();
@@ -496,7 +508,13 @@ impl Plugins {
         result
     }
 
-    /// The plugins that are no longer called because they failed too often.
+    /// The uses of one tenant or of all, in no particular order.
+    #[must_use]
+    pub fn uses(&self, tenant: Option<&Tenant>) -> Vec<Arc<PluginUse>> {
+        self.quarantine().uses.list(|key| tenant.is_none_or(|tenant| key.tenant == *tenant))
+    }
+
+    /// The uses that are no longer called because they failed too often.
     #[must_use]
     pub fn quarantine(&self) -> &Quarantine {
         self.0.pool.quarantine()

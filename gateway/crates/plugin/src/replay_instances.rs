@@ -10,7 +10,7 @@ use tidegate_base::random::random;
 use tokio::runtime::Handle;
 
 use crate::configured_plugin::InstanceKey;
-use crate::{PluginInstance, Plugins};
+use crate::{PluginInstance, PluginUse, Plugins};
 
 /// The instances of one replay. Drop it after the copies that it has returned, so that their memory is freed at once.
 pub struct ReplayInstances {
@@ -43,6 +43,7 @@ fn new_copy(original: &InstanceKey) -> PluginInstance {
     let key = InstanceKey {
         is_replay: true,
         usage: Arc::default(),
+        plugin_use: Arc::new(PluginUse::new(original.plugin_use.key().clone())),
         configured_for: original.configured_for,
         uses_store: original.uses_store,
         takes_batches: original.takes_batches,
@@ -50,7 +51,7 @@ fn new_copy(original: &InstanceKey) -> PluginInstance {
         ..InstanceKey::new(&Default::default(), &original.tenant, &original.plugin, &original.settings, owner)
     };
     let copy = PluginInstance::new(key, None);
-    if original.subscription_usage.has_instance_state() {
+    if original.plugin_use.counters.has_instance_state() {
         copy.record_instance_state();
     }
     copy

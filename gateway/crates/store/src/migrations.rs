@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 85] = files![
+const FILES: [(&str, &str); 86] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -100,6 +100,7 @@ const FILES: [(&str, &str); 85] = files![
     "0084_site_defaults",
     "0085_influx_output_fields",
     "0086_rule_first_units",
+    "0087_quarantine_per_use",
 ];
 
 /// Every schema version, oldest first, with its SQL embedded in the binary.
@@ -155,7 +156,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 85] = [
+    const RELEASED: [(i64, &str); 86] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -241,5 +242,6 @@ mod tests {
         (84, "6a70a8254e8f"),
         (85, "9c7fee99dcaf"),
         (86, "6fc097088acf"),
+        (87, "c38c20b41b08"),
     ];
 }

@@ -260,9 +260,7 @@ async fn remove(app: &AdminState, tenant: Tenant, purge: bool) -> Result<(), Api
         app.deactivate_subscription(&tenant, route.id);
     }
     queues::remove_orphaned(app).await;
-    for (_, plugin, _) in app.plugins.quarantine().list(Some(&tenant)) {
-        app.plugins.quarantine().lift(&tenant, &plugin);
-    }
+    app.plugins.quarantine().remove_tenant(&tenant);
     let released = app.registry.release_resources(&tenant, plugins.values().flatten()).await;
     app.pipeline.remove(&tenant);
     // A site file of another tenant can hold the lock of the tables while it waits for the subscription lock.

@@ -22,7 +22,6 @@ use tidegate_store::{damaged_chunks, refresh_damaged_chunks};
 
 use super::endpoint_health::{EndpointHealth, OutputHealth};
 use super::health;
-use super::quarantined_plugins::QuarantinedPlugins;
 use super::store_forecast::StoreUsage;
 use crate::api::inputs::metrics::observe_inputs;
 use crate::api::mqtt::bridges::observe_bridges;
@@ -52,7 +51,7 @@ fn observe(app: &AdminState, usage: Option<StoreUsage>) {
     gauge!("tidegate_ready").set(if health::unready_reason(app).is_none() { 1.0 } else { 0.0 });
     gauge!("tidegate_writer_queue_commands").set(app.writer.queue_len() as f64);
     observe_plugins(&app.plugins);
-    gauge!("tidegate_plugin_quarantined").set(QuarantinedPlugins::collect(app, None).in_use.len() as f64);
+    gauge!("tidegate_plugin_quarantined").set(app.plugins.quarantine().list(None).len() as f64);
     for (tenant, requests) in app.pipeline.queue_lengths() {
         gauge!("tidegate_admission_queue_requests", "tenant" => escape_label(tenant.as_str())).set(requests as f64);
     }

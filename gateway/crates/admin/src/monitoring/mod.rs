@@ -5,7 +5,7 @@ pub(crate) mod health;
 pub mod losses;
 mod lost_messages;
 pub(crate) mod metrics;
-pub(crate) mod quarantined_plugins;
+pub mod plugin_uses;
 pub mod restore_check;
 pub mod site_report;
 pub mod status;

@@ -197,7 +197,13 @@ impl Rendered {
 }
 
 /// Applies a downloaded revision, and begins its trial. A refusal has changed nothing, unless a trial is on record.
-pub(super) async fn begin(app: &Arc<AdminState>, offer: &RevisionOffer, files: Vec<String>) -> Result<(), Refusal> {
+/// `faults` has the plugins' faults so far, which must not excuse new ones.
+pub(super) async fn begin(
+    app: &Arc<AdminState>,
+    offer: &RevisionOffer,
+    files: Vec<String>,
+    faults: &FaultCounts,
+) -> Result<(), Refusal> {
     let rendered = Rendered::read(app, offer).await?;
     let mut state = state(app);
     let outline = outline(app).await?;
@@ -218,7 +224,7 @@ pub(super) async fn begin(app: &Arc<AdminState>, offer: &RevisionOffer, files: V
     if !offer.options.overwrite {
         kept = check_local_edits(app, &rendered, &state.current, &next, &present).await?;
     }
-    let mut earlier_failures = health::check(app, &outline, &FaultCounts::new()).await?;
+    let mut earlier_failures = health::check(app, &outline, faults).await?;
     // The leftovers of a failed revision would otherwise hide the same failure in the next one.
     earlier_failures.retain(|_, failure| !failure.concerns(&state.current.removed));
     let earlier_failures = earlier_failures.into_keys().collect();

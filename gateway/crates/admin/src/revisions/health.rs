@@ -123,6 +123,7 @@ fn check_status(app: &AdminState) -> Failures {
         };
         let is_plugin_fault = match problem.condition {
             Condition::Held | Condition::Quarantined => true,
+            Condition::Faulty if *kind == problems::ItemKind::Plugin => true,
             Condition::Failing | Condition::Faulty | Condition::Offline | Condition::Refused | Condition::Rejected => {
                 false
             }

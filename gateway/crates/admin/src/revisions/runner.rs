@@ -201,7 +201,7 @@ impl Runner {
             Ok(_) if link.offer().as_ref() != Some(&offer) => return Ok(()),
             Ok(files) => {
                 self.faults = health::count_faults(&app).await?;
-                match attempt::begin(&app, &offer, files).await {
+                match attempt::begin(&app, &offer, files, &self.faults).await {
                     Err(refusal) if state(&app).trial.is_none() => refusal,
                     result => return result,
                 }

@@ -743,7 +743,7 @@ const PLUGINS: &[Metric] = &[
     },
     metric! {
         Gauge "tidegate_plugin_quarantined", labels: [], unit: "plugins",
-        help: "Plugins in use that are in quarantine because they failed too often, counted once per tenant.",
+        help: "Uses of plugins that are in quarantine because they failed too often. `tidegate status` names them.",
         alert: "Above 0.",
     },
     metric! {

@@ -7,13 +7,14 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use tidegate_base::json::InvalidInput;
+use tidegate_engine::audit::AUDIT;
 use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::routing_table::SubscriptionRoute;
 use tidegate_engine::subscription_extension::{PluginSettings, SubscriptionExtension};
 use tidegate_engine::subscription_plugin_loader::{
     LoadMode, PluginLoadError, SubscriptionPluginLoader, reject_processors,
 };
-use tidegate_plugin::{BuiltInPlugin, PluginInstance, World};
+use tidegate_plugin::{BuiltInPlugin, PluginInstance, UseItem, World};
 
 use super::subscription::Subscription;
 
@@ -28,11 +29,11 @@ pub fn build_route<'a>(
         if let Some(text) = &subscription.type_filter {
             let plugin = loader.registry.plugins().built_in(BuiltInPlugin::TypeFilter);
             // The plugin itself names the field in its errors.
-            filters.push(loader.configure(plugin, text, subscription.id, "").await?);
+            filters.push(loader.configure(plugin, text, use_item(subscription), "").await?);
         }
         let implicit_filters = filters.len();
         filters.extend(
-            loader.load_list(World::Filter, &mut extension.filters, subscription.id, "tidegate.filters").await?,
+            loader.load_list(World::Filter, &mut extension.filters, use_item(subscription), "tidegate.filters").await?,
         );
         let transforms = load_transforms(loader, subscription, &mut extension).await?;
         if subscription.non_persistent {
@@ -55,9 +56,14 @@ pub fn build_route<'a>(
             canary: None,
         };
         let Some(mut canary) = canary else { return Ok(route) };
-        let instance = loader.load_canary(subscription.id, &mut canary).await?;
+        let instance = loader.load_canary(use_item(subscription), &mut canary).await?;
         Ok(route.with_canary(canary, instance))
     })
+}
+
+fn use_item(subscription: &Subscription) -> UseItem {
+    let sends_audit_log = subscription.apis.iter().flatten().any(|api| api == AUDIT);
+    if sends_audit_log { UseItem::AuditOutput(subscription.id) } else { UseItem::Subscription(subscription.id) }
 }
 
 /// `fragments-to-copy` runs last, unless the subscription lists it at another position.
@@ -70,7 +76,7 @@ async fn load_transforms(
         Some(names) => {
             let settings = serde_json::to_string(names).expect("invariant: strings serialize");
             let plugin = loader.registry.plugins().built_in(BuiltInPlugin::FragmentsToCopy);
-            Some(loader.configure(plugin, &settings, subscription.id, "").await?)
+            Some(loader.configure(plugin, &settings, use_item(subscription), "").await?)
         }
         None => None,
     };
@@ -88,7 +94,7 @@ async fn load_transforms(
                 .take()
                 .ok_or_else(|| InvalidInput::new(&field, "needs fragmentsToCopy, and can be named only once"))?
         } else {
-            loader.load(World::Transform, plugin_ref, subscription.id, &field).await?
+            loader.load(World::Transform, plugin_ref, use_item(subscription), &field).await?
         });
     }
     transforms.extend(fragments);

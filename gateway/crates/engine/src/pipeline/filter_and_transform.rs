@@ -129,7 +129,7 @@ impl PipelineState {
     /// Applies `onFault` for the plugin at `position` among the filters and transforms. The sandbox has already logged
     /// and counted the fault.
     pub(super) fn apply_fault(&self, routed: &mut RoutedMessage, position: usize, fault: PluginFault) {
-        routed.outcome = match self.on_fault(routed).for_fault(&fault).in_topic(routed.route.topic.non_persistent) {
+        routed.outcome = match self.on_fault(routed).for_fault(&fault, routed.route.topic.non_persistent) {
             OnFault::Pass => RouteOutcome::Passed,
             OnFault::SetAside | OnFault::Hold if routed.is_discarded_on_fault && fault.is_from_call() => {
                 RouteOutcome::Discarded

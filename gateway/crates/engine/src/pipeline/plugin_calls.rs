@@ -45,6 +45,8 @@ struct CallKey<'a> {
     /// The subscription and the scope, if the plugin has state there.
     state: Option<(u64, StateScope)>,
     after_fault: AfterFault,
+    /// A use that has hit a limit runs on another thread, and must not take equal uses with it.
+    is_isolated: bool,
 }
 
 /// How a call treats the later messages of a source once the plugin has failed on one.
@@ -81,20 +83,22 @@ impl<'a> CallKey<'a> {
             canary.is_none() && !(routed.is_only_watched || routed.is_discarded_on_fault || routed.is_late);
         let after_fault = match on_fault {
             OnFault::Hold if is_held_on_fault => AfterFault::Stop,
-            OnFault::SetAside => AfterFault::SetAside,
-            _ => AfterFault::Continue,
+            OnFault::Hold => AfterFault::Continue,
+            OnFault::SetAside | OnFault::Drop | OnFault::Pass => AfterFault::SetAside,
         };
         let current = route.instances(world).get(step).map(|instance| Self {
             instance,
             to_canary: false,
             state: instance.uses_store().then(|| (route.id, StateScope::of_step(route, world, step))),
             after_fault,
+            is_isolated: instance.plugin_use().has_exceeded_limits(),
         });
         let canary = canary.map(|canary| Self {
             instance: &canary.instance,
             to_canary: true,
             state: StateScope::of_canary(route).filter(|_| canary.instance.uses_store()).map(|scope| (route.id, scope)),
             after_fault: AfterFault::Continue,
+            is_isolated: canary.instance.plugin_use().has_exceeded_limits(),
         });
         current.into_iter().chain(canary)
     }
@@ -134,8 +138,14 @@ impl PipelineState {
             }
         }
         for (key, call) in call_indexes {
+            let all_targets = &mappings[call].targets;
+            let targets = all_targets.chunk_by(|target, next| target.result_index == next.result_index);
+            if all_targets.iter().any(|target| !Arc::ptr_eq(target.instance.plugin_use(), key.instance.plugin_use())) {
+                let (instance, messages) = &mut calls[call];
+                let uses = targets.clone().map(|targets| targets.iter().map(|target| target.instance.plugin_use()));
+                *instance = instance.clone().shared_by(messages.iter().zip(uses));
+            }
             let Some((_, scope)) = key.state else { continue };
-            let targets = mappings[call].targets.chunk_by(|target, next| target.result_index == next.result_index);
             let messages = targets.map(|targets| &routed[targets[0].routed_index]);
             if let Some(store) =
                 self.call_store(key.instance, StatefulStep { world, step, scope }, messages, transactions)

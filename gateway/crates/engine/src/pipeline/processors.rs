@@ -187,7 +187,7 @@ impl ProcessorRun<'_> {
         };
         let inputs = messages().enumerate().map(to_input).collect();
         let mut current = processor.clone().with_store(store.clone());
-        if route.on_fault(topics) == OnFault::SetAside {
+        if route.on_fault(topics) != OnFault::Hold {
             current = current.setting_failures_aside();
         }
         let canary = route.transform_canary(self.step);

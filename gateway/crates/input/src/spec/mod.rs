@@ -24,7 +24,7 @@ use tidegate_core::mixed_batch::ParsedObject;
 use tidegate_engine::canary::ActiveCanary;
 use tidegate_engine::subscription_extension::{CanaryRollback, CanarySpec, PluginRef};
 use tidegate_engine::subscription_plugin_loader::{PluginLoadError, SubscriptionPluginLoader};
-use tidegate_plugin::{PluginId, PluginInstance, SourceKey, World};
+use tidegate_plugin::{PluginId, PluginInstance, SourceKey, UseItem, World};
 use tidegate_server::mqtt::topics::check_filter;
 
 use super::discovery::format::DiscoveryFormat;
@@ -296,7 +296,7 @@ impl ActiveInput {
         mut spec: InputSpec,
     ) -> Result<Self, PluginLoadError> {
         let world = spec.world();
-        let decoder = loader.load(world, &mut spec.decoder, id, world.name()).await?;
+        let decoder = loader.load(world, &mut spec.decoder, UseItem::Input(id), world.name()).await?;
         // Sources can overtake each other, but a state must stay behind its announcement.
         let by_client = spec.discovery.filter(|format| !format.has_sessions()).map(|_| "{clientId}");
         let template = spec.source_key.as_deref().or(by_client);
@@ -307,7 +307,7 @@ impl ActiveInput {
         let trusts_times = trusts_times(&spec.decoder);
         let active = Self { spec, decoder, canary: None, filter, source_key, decoder_key, trusts_times };
         let Some(mut canary) = canary else { return Ok(active) };
-        let instance = loader.load_canary(id, &mut canary).await?;
+        let instance = loader.load_canary(UseItem::Input(id), &mut canary).await?;
         Ok(active.with_canary(canary, instance))
     }
 

@@ -217,9 +217,6 @@ impl<'a> BatchDecoder<'a, '_> {
 
     /// The decoder was not called and the message may be valid, so it is neither discarded nor set aside.
     fn on_outage(&self, claimed: &BatchMessage, fault: &PluginFault, decoded: &mut DecodedBatch<'_>) -> Disposition {
-        if self.active.spec.on_fault == InputOnFault::Drop {
-            return Disposition::Dropped(fault.to_string());
-        }
         decoded.block_source_of(claimed);
         if self.was_set_aside(claimed) { Disposition::Blocked } else { Disposition::Held(fault.to_string()) }
     }

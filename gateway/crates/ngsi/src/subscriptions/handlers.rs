@@ -18,7 +18,7 @@ use tidegate_engine::subscription_extension::SubscriptionExtension;
 use tidegate_engine::subscription_plugin_loader::{
     LoadMode, PluginLoadError, SubscriptionPluginLoader, reject_processors,
 };
-use tidegate_plugin::World;
+use tidegate_plugin::{UseItem, World};
 use tidegate_server::access::AuthError;
 use tidegate_server::http::problem::{Problem, ProblemKind as Common};
 use tidegate_server::http::request::PathParams;
@@ -343,13 +343,14 @@ pub(super) async fn build_route(
         return Err(InvalidInput::new(field, "is for Cumulocity subscriptions").into());
     }
     let row_id = subscription.row_id;
-    let filters = loader.load_list(World::Filter, &mut extension.filters, row_id, "tidegate.filters").await?;
+    let item = UseItem::NgsiSubscription(row_id);
+    let filters = loader.load_list(World::Filter, &mut extension.filters, item.clone(), "tidegate.filters").await?;
     let transforms =
-        loader.load_list(World::Transform, &mut extension.transforms, row_id, "tidegate.transforms").await?;
+        loader.load_list(World::Transform, &mut extension.transforms, item.clone(), "tidegate.transforms").await?;
     reject_processors(&transforms, "which NGSI-LD subscriptions do not support")?;
     let metadata = match &mut extension.metadata {
         None => None,
-        Some(reference) => Some(loader.load(World::Metadata, reference, row_id, "tidegate.metadata").await?),
+        Some(reference) => Some(loader.load(World::Metadata, reference, item, "tidegate.metadata").await?),
     };
     let topic = subscription.topic.clone();
     Ok(SubscriptionRoute {

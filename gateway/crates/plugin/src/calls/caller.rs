@@ -192,7 +192,7 @@ impl PluginCaller {
         if self.stopped.load(Relaxed) {
             return Err(PluginFault::Stopped);
         }
-        let batch = &match admit(&self.quarantine, &self.limits, instance, batch.messages()) {
+        let batch = &match admit(&self.limits, instance, batch.messages()) {
             Admission::Call(count) => batch.take(count),
             Admission::Fail(count, fault) => return Ok((0..count).map(|_| Err(fault.clone())).collect()),
         };

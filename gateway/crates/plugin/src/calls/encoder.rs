@@ -75,7 +75,9 @@ impl Plugins {
             // The pool ends a decoder's batch when it takes long. Continue only while the encoder works.
             while results.len() < inputs.len() {
                 let rest = inputs[results.len()..].to_vec();
-                let part = self.0.pool.run_one::<EncoderCall>(instance, rest).await.per_message;
+                let part = self.0.pool.run_one::<EncoderCall>(instance, rest).await;
+                instance.record_batch(&part);
+                let part = part.per_message;
                 let has_succeeded = part.iter().any(Result::is_ok);
                 results.extend(part.into_iter().take_while(|result| *result != Err(PluginFault::Stopped)));
                 if !has_succeeded {

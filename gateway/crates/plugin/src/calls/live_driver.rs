@@ -7,6 +7,7 @@
 //! A driver chooses how often it is called, so the time limit of a call does not protect the other plugins on its
 //! thread. While it needs more than its share of the CPU, it runs on the isolation worker.
 
+use std::slice;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -135,13 +136,13 @@ impl LiveDriver {
         key.usage.record_call();
         key.usage.record_memory(memory_bytes);
         key.usage.record_cpu_time(cpu_time);
-        key.subscription_usage.record_cpu_time(cpu_time);
+        key.plugin_use.counters.record_cpu_time(cpu_time);
     }
 }
 
 fn report_fault(caller: &PluginCaller, instance: &PluginInstance, fault: &PluginFault) {
-    instance.isolate_if_over_limits(fault);
-    instance.0.subscription_usage.record_fault(fault, 1);
+    instance.isolate_if_over_limits(fault, slice::from_ref(instance.plugin_use()));
+    instance.plugin_use().record_fault(fault);
     caller.report_fault(instance, fault);
 }
 

@@ -92,7 +92,11 @@ impl Plugins {
         let pool = &self.0.pool;
         let inputs = vec![Arc::new(SourcedInput { source: situation.rule.as_str().into(), input: situation })];
         let mut decisions = match mode {
-            RuleMode::Live => pool.run_one::<RuleCall>(instance, inputs).await.per_message,
+            RuleMode::Live => {
+                let results = pool.run_one::<RuleCall>(instance, inputs).await;
+                instance.record_batch(&results);
+                results.per_message
+            }
             RuleMode::Trial => {
                 let batch = CallBatch::new(&Arc::new(inputs), 0..1);
                 pool.run_on_trial_thread(instance, move |worker, instance| run_trial(worker, instance, &batch))

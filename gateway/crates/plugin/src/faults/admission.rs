@@ -1,5 +1,6 @@
 //! Applies the decisions of `failure_tracker` to calls: admits their messages, and starts or ends a quarantine.
 
+use std::ptr;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -7,12 +8,13 @@ use super::failure_tracker::{Crash, FailurePolicy};
 use super::quarantine::Quarantine;
 use crate::host::functions::CallInput;
 use crate::sandbox::guest::PluginCall;
-use crate::{PluginFault, PluginInstance, PluginLimits, World};
+use crate::{PluginFault, PluginInstance, PluginLimits, PluginUse, World};
 
 fn failure_policy(instance: &PluginInstance) -> FailurePolicy {
     match (instance.plugin().world(), &instance.plugin().id().tenant) {
         (World::Decoder, Some(_)) => FailurePolicy::UploadedDecoder,
         (World::Decoder, None) | (World::Driver, _) => FailurePolicy::NeverQuarantined,
+        (World::Rule, _) => FailurePolicy::SettingAside,
         _ if instance.2.sets_failures_aside => FailurePolicy::SettingAside,
         _ => FailurePolicy::Subscription,
     }
@@ -27,38 +29,41 @@ pub(crate) enum Admission {
 }
 
 /// Applies a quarantine, or the exclusion of sources, to the first messages.
-pub(crate) fn admit<M: CallInput>(
-    quarantine: &Quarantine,
-    limits: &PluginLimits,
-    instance: &PluginInstance,
-    messages: &[Arc<M>],
-) -> Admission {
+pub(crate) fn admit<M: CallInput>(limits: &PluginLimits, instance: &PluginInstance, messages: &[Arc<M>]) -> Admission {
     if let Some(fault) = instance.plugin().load_fault() {
         return Admission::Fail(messages.len(), fault.clone());
     }
     if instance.0.is_replay {
         return Admission::Call(messages.len());
     }
-    let quarantine_fault = quarantine.fault_for(instance);
-    let is_quarantined = quarantine_fault.is_some();
-    let mut failures = instance.0.usage.failures();
-    if !failures.is_restricted(is_quarantined, limits, Instant::now()) {
+    let policy = failure_policy(instance);
+    let now = Instant::now();
+    let is_restricted =
+        |plugin_use: &PluginUse| plugin_use.failures().is_restricted(plugin_use.is_quarantined(), limits, now);
+    let uses = instance.uses_of(&messages[0]);
+    let has_same_uses = |message: &&Arc<M>| ptr::eq(instance.uses_of(message), uses);
+    if !is_restricted(&uses[0]) && messages.iter().all(|message| has_same_uses(&message)) {
         return Admission::Call(messages.len());
     }
-    let policy = failure_policy(instance);
-    let admits = |message: &Arc<M>| failures.admits(message.source(), policy, is_quarantined, limits);
-    let is_admitted = admits(&messages[0]);
-    let count = messages.iter().take_while(|message| admits(message) == is_admitted).count();
-    if is_admitted {
-        return Admission::Call(count);
+    let admits = |message: &&Arc<M>| {
+        instance.uses_of(message).iter().any(|plugin_use| {
+            !is_restricted(plugin_use)
+                || plugin_use.failures().admits(message.source(), policy, plugin_use.is_quarantined(), limits)
+        })
+    };
+    let admitted = messages.iter().take_while(admits).count();
+    if admitted > 0 {
+        return Admission::Call(admitted);
     }
-    let fault = quarantine_fault.unwrap_or_else(|| failures.restriction_fault());
-    drop(failures);
-    quarantine.track(instance);
+    let count = 1 + messages[1..].iter().take_while(|message| has_same_uses(message) && !admits(message)).count();
+    let fault = match uses[0].quarantine() {
+        Some(entry) => PluginFault::Quarantined(entry.reason),
+        None => uses[0].failures().restriction_fault(),
+    };
     Admission::Fail(count, fault)
 }
 
-/// Counts a failed call, and quarantines the plugin if it fails too often and for all sources.
+/// Counts a failed call, and quarantines each of its uses that fails too often and for all sources.
 pub(crate) fn record_failed_call<M: CallInput>(
     quarantine: &Quarantine,
     limits: &PluginLimits,
@@ -79,7 +84,11 @@ pub(crate) fn record_failed_call<M: CallInput>(
         | PluginFault::Unavailable(_)
         | PluginFault::Loading => false,
     };
-    instance.isolate_if_over_limits(fault);
+    let first_uses = instance.uses_of(&messages[0]);
+    // Otherwise the retry of each message shows whose it is.
+    let are_uses_known = messages.iter().all(|message| ptr::eq(instance.uses_of(message), first_uses));
+    let uses: &[Arc<PluginUse>] = if are_uses_known { first_uses } else { &[] };
+    instance.isolate_if_over_limits(fault, uses);
     if !is_plugin_at_fault || instance.0.is_replay {
         return;
     }
@@ -93,10 +102,11 @@ pub(crate) fn record_failed_call<M: CallInput>(
         FailurePolicy::UploadedDecoder | FailurePolicy::NeverQuarantined => messages.len() == 1,
     };
     let crash = Crash { fault, source: is_source_known.then_some(first), duration: started.elapsed(), policy };
-    quarantine.track(instance);
-    let is_broken = instance.0.usage.failures().record_crash(&crash, limits, Instant::now());
-    if is_broken {
-        quarantine.impose(instance, fault);
+    for plugin_use in uses {
+        let is_broken = plugin_use.failures().record_crash(&crash, limits, Instant::now());
+        if is_broken {
+            quarantine.impose(plugin_use, fault);
+        }
     }
 }
 
@@ -113,31 +123,35 @@ pub(crate) fn record_sources<C: PluginCall>(
     }
     // A decoder's errors usually mean bad payloads, and cost no more than a success. A rule must act again as soon
     // as its values are usable. Good messages may follow those that are set aside.
-    let counts_refusals = !instance.2.sets_failures_aside
-        && !matches!(instance.plugin().world(), World::Decoder | World::Driver | World::Rule);
-    let mut has_succeeded = false;
-    let mut quarantine_cause = None;
-    let mut failures = instance.0.usage.failures();
-    for (message, result) in messages.iter().zip(results) {
-        match result {
-            Ok(_) => {
-                failures.record_success(message.source());
-                has_succeeded = true;
-                quarantine_cause = None;
-            }
-            Err(fault @ (PluginFault::Refused(_) | PluginFault::Output(_))) if counts_refusals => {
-                if failures.record_refusal(message.source(), limits, Instant::now()) {
-                    quarantine_cause.get_or_insert(fault);
+    let counts_refusals = failure_policy(instance) == FailurePolicy::Subscription;
+    let mut start = 0;
+    for (group, uses) in instance.by_uses(&messages[..results.len().min(messages.len())]) {
+        for plugin_use in uses {
+            let mut has_succeeded = false;
+            let mut quarantine_cause = None;
+            let mut failures = plugin_use.failures();
+            for (message, result) in group.iter().zip(&results[start..]) {
+                match result {
+                    Ok(_) => {
+                        failures.record_success(message.source());
+                        has_succeeded = true;
+                        quarantine_cause = None;
+                    }
+                    Err(fault @ (PluginFault::Refused(_) | PluginFault::Output(_))) if counts_refusals => {
+                        if failures.record_refusal(message.source(), limits, Instant::now()) {
+                            quarantine_cause.get_or_insert(fault);
+                        }
+                    }
+                    Err(_) => {}
                 }
             }
-            Err(_) => {}
+            drop(failures);
+            if let Some(fault) = quarantine_cause {
+                quarantine.impose(plugin_use, fault);
+            } else if has_succeeded {
+                quarantine.end_after_success(plugin_use);
+            }
         }
-    }
-    drop(failures);
-    if let Some(fault) = quarantine_cause {
-        quarantine.track(instance);
-        quarantine.impose(instance, fault);
-    } else if has_succeeded {
-        quarantine.end_after_success(instance);
+        start += group.len();
     }
 }

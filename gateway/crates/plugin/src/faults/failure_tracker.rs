@@ -1,12 +1,13 @@
-//! Decides for which sources a failing plugin is still called, and when it is quarantined.
+//! Decides for which sources a failing use of a plugin is still called, and when it is quarantined.
 //!
 //! A payload can make a correct plugin crash, so a failure is first held against its source. Once a plugin fails too
 //! often, it is *restricted* for `plugins.quarantine_seconds`: it is no longer called for the sources on which it has
 //! crashed. It is quarantined only if it works for no source. Even then it is tried on other sources, and one success
 //! ends the quarantine.
 //!
-//! A subscription that sets failed messages aside must get past them to the good ones. The errors that its plugins
-//! return never count, and a restricted plugin is still called for it until crashes have used up a share of the time.
+//! A rule, and a subscription whose later messages do not wait behind a failed one, must get past the bad messages to
+//! the good ones. The errors that their plugins return never count, and a restricted plugin is still called for them
+//! until crashes have used up a share of the time.
 //!
 //! The errors that a decoder returns never count, and its input limits the time that crashes take
 //! (`tidegate_input::worker::scheduler`). The built-in decoders bound their work, so that a hostile payload gives an
@@ -20,8 +21,10 @@ use tidegate_base::message::SourceId;
 
 use crate::{PluginFault, PluginLimits};
 
-/// With more sources than this, all are forgotten.
-const MAX_SOURCES: usize = 50_000;
+/// With more failing sources than this, all are forgotten.
+const MAX_FAILING_SOURCES: usize = 10_000;
+/// The size of a [`SourceSet`], in words of 64 bits.
+const SOURCE_SET_WORDS: usize = 16;
 /// The share of a restriction that may be spent on failed calls for sources that have no result yet.
 const TRIAL_SHARE: f64 = 0.25;
 /// Replaces [`TRIAL_SHARE`] once a quarantine has outlasted one restriction.
@@ -35,13 +38,13 @@ const WINDOW_PER_TIMEOUT: u32 = 5;
 /// How a plugin is protected from its sources.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FailurePolicy {
-    /// The plugin of a subscription or rule, which delays its tenant's other messages while it runs.
+    /// The plugin of a subscription whose later messages wait behind a failed one.
     Subscription,
-    /// Like `Subscription`, if the failed messages are set aside.
+    /// The plugin of a rule, or of a subscription that sets aside, drops or passes a failed message.
     SettingAside,
     /// An uploaded decoder. Its input limits the time that crashes take, so only a quarantine restricts it.
     UploadedDecoder,
-    /// A built-in decoder, which unrelated inputs share, or a driver, which must recover without a person.
+    /// A built-in decoder or a driver, which must recover without a person.
     NeverQuarantined,
 }
 
@@ -51,12 +54,45 @@ impl FailurePolicy {
     }
 }
 
-/// The latest result for a source.
+/// How the latest message of a source has failed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SourceResult {
-    Succeeded,
     Refused,
     Crashed,
+}
+
+/// A set of sources with one bit for each hash, so that a use needs no memory for each device that works. It may
+/// contain a source that was never added, and removing one may remove others until their next success.
+#[derive(Default)]
+struct SourceSet([u64; SOURCE_SET_WORDS]);
+
+impl SourceSet {
+    fn position(source: &SourceId) -> (usize, u64) {
+        let hash = source.as_str().bytes().fold(0_usize, |hash, byte| hash.wrapping_mul(131).wrapping_add(byte.into()));
+        (hash / 64 % SOURCE_SET_WORDS, 1 << (hash % 64))
+    }
+
+    fn insert(&mut self, source: &SourceId) {
+        let (word, bit) = Self::position(source);
+        self.0[word] |= bit;
+    }
+
+    /// Returns whether the set contained the source.
+    fn remove(&mut self, source: &SourceId) -> bool {
+        let (word, bit) = Self::position(source);
+        let was_present = self.0[word] & bit != 0;
+        self.0[word] &= !bit;
+        was_present
+    }
+
+    fn contains(&self, source: &SourceId) -> bool {
+        let (word, bit) = Self::position(source);
+        self.0[word] & bit != 0
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0 == [0; SOURCE_SET_WORDS]
+    }
 }
 
 /// Counts failures in a time window that starts with the first one.
@@ -92,15 +128,18 @@ struct Restriction {
     repeat_time: Duration,
 }
 
-/// The recent results of one plugin in one tenant.
+/// The recent results of one use.
 #[derive(Default)]
 pub(crate) struct FailureTracker {
     crashes: FailureWindow,
     /// Refusals since the last success.
     refusals: FailureWindow,
     /// By the hash of the source.
-    sources: FastHashMap<u32, SourceResult>,
-    working_sources: usize,
+    failing: FastHashMap<u32, SourceResult>,
+    /// The sources whose latest message has succeeded.
+    working: SourceSet,
+    /// What failures have removed from `working` in this period, and so may include sources that still work.
+    removed: SourceSet,
     restriction: Option<Restriction>,
     last_crash: Option<PluginFault>,
 }
@@ -108,13 +147,16 @@ pub(crate) struct FailureTracker {
 impl FailureTracker {
     pub(crate) fn record_success(&mut self, source: &SourceId) {
         self.refusals = FailureWindow::default();
-        self.set(source, SourceResult::Succeeded);
+        self.working.insert(source);
+        if !self.failing.is_empty() {
+            self.failing.remove(&self.key_of(source));
+        }
     }
 
     /// Records that a subscription's plugin returned an error. Returns whether it must be quarantined.
     pub(crate) fn record_refusal(&mut self, source: &SourceId, limits: &PluginLimits, now: Instant) -> bool {
-        self.set(source, SourceResult::Refused);
-        let is_broken = self.refusals.record(limits, now) && self.working_sources == 0;
+        self.record_failure(source, SourceResult::Refused);
+        let is_broken = self.refusals.record(limits, now) && self.working.is_empty();
         if is_broken && self.restriction.is_none() {
             self.restrict(TRIAL_SHARE, limits, now);
         }
@@ -127,9 +169,9 @@ impl FailureTracker {
             self.forget_failures();
         }
         self.last_crash = Some(crash.fault.clone());
-        let previous = crash.source.and_then(|source| self.set(source, SourceResult::Crashed));
+        let is_known = crash.source.is_some_and(|source| self.record_failure(source, SourceResult::Crashed));
         if let Some(Restriction { trial_time, repeat_time, .. }) = &mut self.restriction {
-            let time_left = if previous.is_some() { repeat_time } else { trial_time };
+            let time_left = if is_known { repeat_time } else { trial_time };
             *time_left = time_left.saturating_sub(crash.duration);
         }
         if !self.crashes.record(limits, now) {
@@ -138,10 +180,10 @@ impl FailureTracker {
             }
             return false;
         }
-        let is_broken = self.working_sources == 0
+        let is_broken = self.working.is_empty()
             && match crash.policy {
                 FailurePolicy::Subscription | FailurePolicy::SettingAside => true,
-                FailurePolicy::UploadedDecoder => self.sources.len() > 1,
+                FailurePolicy::UploadedDecoder => self.failing.len() > 1,
                 FailurePolicy::NeverQuarantined => false,
             };
         if self.restriction.is_none() && (is_broken || !crash.policy.is_decoder()) {
@@ -181,8 +223,8 @@ impl FailureTracker {
     ) -> bool {
         let is_decoder = policy.is_decoder();
         let sets_aside = policy == FailurePolicy::SettingAside;
-        match self.sources.get(&self.key_of(source)) {
-            Some(SourceResult::Succeeded) => true,
+        match self.failing.get(&self.key_of(source)) {
+            None if self.working.contains(source) || self.removed.contains(source) => true,
             Some(SourceResult::Refused) => sets_aside || !is_quarantined,
             Some(SourceResult::Crashed) if sets_aside => {
                 self.restriction.as_ref().is_none_or(|restriction| !restriction.repeat_time.is_zero())
@@ -203,7 +245,8 @@ impl FailureTracker {
 
     /// Ends the restriction, and gives every source another chance.
     pub(crate) fn forget_failures(&mut self) {
-        self.sources.retain(|_, result| *result == SourceResult::Succeeded);
+        self.failing = FastHashMap::default();
+        self.removed = SourceSet::default();
         self.crashes = FailureWindow::default();
         self.refusals = FailureWindow::default();
         self.restriction = None;
@@ -219,19 +262,18 @@ impl FailureTracker {
     }
 
     fn key_of(&self, source: &SourceId) -> u32 {
-        self.sources.hasher().hash_one(source) as u32
+        self.failing.hasher().hash_one(source) as u32
     }
 
-    /// Returns the source's previous result.
-    fn set(&mut self, source: &SourceId, result: SourceResult) -> Option<SourceResult> {
-        if self.sources.len() >= MAX_SOURCES {
-            self.sources.clear();
-            self.working_sources = 0;
+    /// Returns whether the source has had a result before.
+    fn record_failure(&mut self, source: &SourceId, result: SourceResult) -> bool {
+        if self.failing.len() >= MAX_FAILING_SOURCES {
+            self.failing.clear();
         }
-        let previous = self.sources.insert(self.key_of(source), result);
-        self.working_sources += usize::from(result == SourceResult::Succeeded);
-        self.working_sources -= usize::from(previous == Some(SourceResult::Succeeded));
-        previous
+        if self.working.remove(source) {
+            self.removed.insert(source);
+        }
+        self.failing.insert(self.key_of(source), result).is_some() || self.removed.contains(source)
     }
 }
 

@@ -1,20 +1,17 @@
-//! The plugins that failed too often, and worked for no source. `failure_tracker` decides when they are still called.
+//! The uses that failed too often, and worked for no source. `failure_tracker` decides when they are still called.
 
-use std::collections::HashMap;
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tidegate_base::clock::Clock;
 use tidegate_base::message::Tenant;
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
-use super::usage_and_failures::TenantUsage;
 use crate::host::functions::truncate;
-use crate::{PluginFault, PluginId, PluginInstance};
+use crate::uses::registry::UseRegistry;
+use crate::{PluginFault, PluginId, PluginInstance, PluginUse, UseKey};
 
-/// Why and since when a plugin is in quarantine.
+/// Why and since when a use is in quarantine.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct QuarantineEntry {
     /// Milliseconds since the epoch.
@@ -23,68 +20,57 @@ pub struct QuarantineEntry {
     pub reason: Box<str>,
 }
 
-/// A plugin entered quarantine or, with `None`, left it.
-pub type QuarantineChange = (Tenant, PluginId, Option<QuarantineEntry>);
+/// A use entered quarantine or, with `None`, left it.
+pub type QuarantineChange = (UseKey, Option<QuarantineEntry>);
 
-/// The plugins in quarantine, by tenant. A built-in plugin can be in quarantine for one tenant and not for another.
+/// Starts and ends the quarantines of uses.
 pub struct Quarantine {
-    entries: Mutex<HashMap<(Tenant, PluginId), QuarantineEntry>>,
-    /// The number of entries. It is usually zero, and then lookups skip the lock.
-    count: AtomicUsize,
-    /// The plugins that have failed, so that a release also reaches those that exclude only some sources.
-    tracked: Mutex<HashMap<(Tenant, PluginId), Weak<TenantUsage>>>,
-    changes: UnboundedSender<QuarantineChange>,
+    pub(crate) uses: Arc<UseRegistry>,
     change_receiver: Mutex<Option<UnboundedReceiver<QuarantineChange>>>,
 }
 
 impl Quarantine {
     pub(crate) fn new() -> Self {
         let (changes, change_receiver) = unbounded_channel();
-        Self {
-            entries: Mutex::default(),
-            count: AtomicUsize::new(0),
-            tracked: Mutex::default(),
-            changes,
-            change_receiver: Mutex::new(Some(change_receiver)),
-        }
+        Self { uses: UseRegistry::new(changes), change_receiver: Mutex::new(Some(change_receiver)) }
     }
 
-    /// Returns the entry if this version is in quarantine for this tenant.
+    /// The oldest quarantine among the tenant's uses of this version.
     #[must_use]
     pub fn get(&self, tenant: &Tenant, plugin: &PluginId) -> Option<QuarantineEntry> {
-        if self.count.load(Relaxed) == 0 {
-            return None;
-        }
-        self.entries().get(&(tenant.clone(), plugin.clone())).cloned()
+        let uses = self.uses_of(tenant, plugin);
+        uses.iter().filter_map(|plugin_use| plugin_use.quarantine()).min_by_key(|entry| entry.since_ms)
     }
 
-    /// The entries of one tenant, or of all tenants.
+    /// The uses in quarantine, of one tenant or of all.
     #[must_use]
-    pub fn list(&self, tenant: Option<&Tenant>) -> Vec<(Tenant, PluginId, QuarantineEntry)> {
-        let entries = self.entries();
-        let selected =
-            entries.iter().filter(|((entry_tenant, _), _)| tenant.is_none_or(|tenant| tenant == entry_tenant));
-        selected.map(|((tenant, plugin), entry)| (tenant.clone(), plugin.clone(), entry.clone())).collect()
+    pub fn list(&self, tenant: Option<&Tenant>) -> Vec<Arc<PluginUse>> {
+        let mut uses = self.uses.list(|key| tenant.is_none_or(|tenant| key.tenant == *tenant));
+        uses.retain(|plugin_use| plugin_use.is_quarantined());
+        uses
     }
 
-    /// Releases a plugin from quarantine, for all sources. Returns false if it was not in quarantine.
+    /// Releases the tenant's uses of this version, for all sources. Returns false if none was in quarantine.
     pub fn lift(&self, tenant: &Tenant, plugin: &PluginId) -> bool {
-        let usage = self.tracked.lock().remove(&(tenant.clone(), plugin.clone()));
-        if let Some(usage) = usage.and_then(|usage| usage.upgrade()) {
-            usage.failures().forget_failures();
+        let mut is_lifted = false;
+        for plugin_use in self.uses_of(tenant, plugin) {
+            plugin_use.forget_failures();
+            if self.uses.set_quarantine(&plugin_use, None) {
+                tracing::info!(%plugin, %tenant, item = ?plugin_use.item(), "plugin released from quarantine");
+                is_lifted = true;
+            }
         }
-        let lifted = self.set(tenant, plugin, None);
-        if lifted {
-            tracing::info!(%plugin, %tenant, "plugin released from quarantine");
-        }
-        lifted
+        is_lifted
     }
 
-    /// Restores a stored entry at startup, without reporting it as a change.
-    pub fn restore(&self, tenant: Tenant, plugin: PluginId, entry: QuarantineEntry) {
-        let mut entries = self.entries();
-        entries.insert((tenant, plugin), entry);
-        self.count.store(entries.len(), Relaxed);
+    /// Deletes what is stored about a deleted tenant. The quarantines of its uses end with them.
+    pub fn remove_tenant(&self, tenant: &Tenant) {
+        self.uses.forget_stored(tenant);
+    }
+
+    /// Restores a stored entry at startup, before its use is configured. That is not reported as a change.
+    pub fn restore(&self, key: UseKey, entry: QuarantineEntry) {
+        self.uses.restore(key, entry);
     }
 
     /// Takes the receiver of all changes since startup, for persisting them. Later calls return `None`.
@@ -92,52 +78,34 @@ impl Quarantine {
         self.change_receiver.lock().take()
     }
 
-    /// Does nothing if the plugin is already in quarantine.
-    pub(crate) fn impose(&self, instance: &PluginInstance, fault: &PluginFault) {
-        let (plugin, tenant) = (instance.plugin().id(), instance.tenant());
-        if self.get(tenant, plugin).is_some() {
+    /// Does nothing if the use is already in quarantine.
+    pub(crate) fn impose(&self, plugin_use: &PluginUse, fault: &PluginFault) {
+        if plugin_use.is_quarantined() {
             return;
         }
-        let reason = truncate(&fault.to_string()).into();
-        tracing::error!(%plugin, %tenant, ?reason, "plugin quarantined after too many failures");
-        self.set(tenant, plugin, Some(QuarantineEntry { since_ms: Clock::system().now_ms(), reason }));
+        let reason: Box<str> = truncate(&fault.to_string()).into();
+        let UseKey { tenant, item, plugin, .. } = plugin_use.key();
+        tracing::error!(%plugin, %tenant, ?item, ?reason, "plugin quarantined after too many failures");
+        self.uses.set_quarantine(plugin_use, Some(QuarantineEntry { since_ms: Clock::system().now_ms(), reason }));
     }
 
-    /// Ends the quarantine of a plugin that has succeeded. The sources on which it crashes stay excluded.
-    pub(crate) fn end_after_success(&self, instance: &PluginInstance) {
-        let (plugin, tenant) = (instance.plugin().id(), instance.tenant());
-        if self.get(tenant, plugin).is_some() && self.set(tenant, plugin, None) {
-            tracing::info!(%plugin, %tenant, "plugin released from quarantine, because it has succeeded");
+    /// Ends the quarantine of a use that has succeeded. The sources on which it crashes stay excluded.
+    pub(crate) fn end_after_success(&self, plugin_use: &PluginUse) {
+        if plugin_use.is_quarantined() && self.uses.set_quarantine(plugin_use, None) {
+            let UseKey { tenant, item, plugin, .. } = plugin_use.key();
+            tracing::info!(%plugin, %tenant, ?item, "plugin released from quarantine, because it has succeeded");
         }
     }
 
-    /// Call this for a plugin that has failed, so that [`Quarantine::lift`] can forget its failures.
-    pub(crate) fn track(&self, instance: &PluginInstance) {
-        let key = (instance.tenant().clone(), instance.plugin().id().clone());
-        self.tracked.lock().insert(key, Arc::downgrade(&instance.0.usage));
+    fn uses_of(&self, tenant: &Tenant, plugin: &PluginId) -> Vec<Arc<PluginUse>> {
+        self.uses.list(|key| key.tenant == *tenant && key.plugin == *plugin)
     }
+}
 
-    /// The fault for the instance's messages, if its plugin is in quarantine.
-    pub(crate) fn fault_for(&self, instance: &PluginInstance) -> Option<PluginFault> {
-        self.get(instance.tenant(), instance.plugin().id()).map(|entry| PluginFault::Quarantined(entry.reason))
-    }
-
-    fn set(&self, tenant: &Tenant, plugin: &PluginId, entry: Option<QuarantineEntry>) -> bool {
-        let mut entries = self.entries();
-        let key = (tenant.clone(), plugin.clone());
-        let changed = match entry.clone() {
-            Some(entry) => entries.insert(key, entry).is_none(),
-            None => entries.remove(&key).is_some(),
-        };
-        self.count.store(entries.len(), Relaxed);
-        if changed {
-            // The receiver may have been dropped.
-            let _ = self.changes.send((tenant.clone(), plugin.clone(), entry));
-        }
-        changed
-    }
-
-    fn entries(&self) -> MutexGuard<'_, HashMap<(Tenant, PluginId), QuarantineEntry>> {
-        self.entries.lock()
+impl PluginInstance {
+    /// The fault for this handle's messages, if its use is in quarantine.
+    #[must_use]
+    pub fn quarantine_fault(&self) -> Option<PluginFault> {
+        self.plugin_use().quarantine().map(|entry| PluginFault::Quarantined(entry.reason))
     }
 }

@@ -1,6 +1,5 @@
-//! Tracks the resource usage and failures of each plugin.
+//! Counts the messages, faults and CPU time of plugins.
 
-use std::collections::HashSet;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
@@ -8,7 +7,6 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use tidegate_base::clock::Clock;
 
-use super::failure_tracker::FailureTracker;
 use crate::PluginFault;
 use crate::host::functions::truncate;
 
@@ -69,12 +67,9 @@ impl PluginUsage {
     }
 }
 
-/// Once this many instances of a plugin have hit their limits, all its instances are treated as if they had.
-const MAX_TRACKED_OFFENDERS: usize = 1000;
-
-/// One tenant's use of one plugin.
+/// The counters of one use, or of all uses of a plugin in one tenant.
 #[derive(Default)]
-pub(crate) struct TenantUsage {
+pub(crate) struct UsageCounters {
     calls: AtomicU64,
     instances: AtomicU64,
     messages: AtomicU64,
@@ -85,15 +80,10 @@ pub(crate) struct TenantUsage {
     faults: [AtomicU64; PluginFault::KINDS.len()],
     cpu_ns: AtomicU64,
     memory_bytes: AtomicU64,
-    /// Whether `exceeded_limits` has entries. It is usually empty, and then the lock is skipped.
-    any_exceeded: AtomicBool,
-    /// The hashes of the instances that have ever hit the time or memory limit of a call.
-    exceeded_limits: Mutex<HashSet<u64>>,
-    failures: Mutex<FailureTracker>,
     last_fault: Mutex<Option<LastFault>>,
 }
 
-impl TenantUsage {
+impl UsageCounters {
     pub(crate) fn record_messages(&self, messages: usize, dropped: usize) {
         self.messages.fetch_add(messages as u64, Relaxed);
         self.dropped.fetch_add(dropped as u64, Relaxed);
@@ -136,22 +126,6 @@ impl TenantUsage {
         usize::try_from(self.memory_bytes.load(Relaxed)).unwrap_or(usize::MAX)
     }
 
-    /// Permanently marks an instance as having hit the time or memory limit.
-    pub(crate) fn record_limit_exceeded(&self, instance_hash: u64) {
-        let mut hashes = self.exceeded_limits.lock();
-        if hashes.len() < MAX_TRACKED_OFFENDERS {
-            hashes.insert(instance_hash);
-        }
-        self.any_exceeded.store(true, Relaxed);
-    }
-
-    pub(crate) fn has_exceeded_limits(&self, instance_hash: u64) -> bool {
-        self.any_exceeded.load(Relaxed) && {
-            let hashes = self.exceeded_limits.lock();
-            hashes.contains(&instance_hash) || hashes.len() >= MAX_TRACKED_OFFENDERS
-        }
-    }
-
     pub(crate) fn record_fault(&self, fault: &PluginFault, messages: usize) {
         let kind = PluginFault::KINDS.iter().position(|kind| *kind == fault.kind());
         self.faults[kind.expect("invariant: all kinds are known")].fetch_add(messages as u64, Relaxed);
@@ -164,10 +138,6 @@ impl TenantUsage {
 
     fn last_fault(&self) -> MutexGuard<'_, Option<LastFault>> {
         self.last_fault.lock()
-    }
-
-    pub(crate) fn failures(&self) -> MutexGuard<'_, FailureTracker> {
-        self.failures.lock()
     }
 
     pub(crate) fn snapshot(&self) -> PluginUsage {

@@ -16,7 +16,7 @@ use wasmtime::{Engine, Store};
 
 use super::compiler::compilation_counter;
 use crate::calls::decoder::DecoderExports;
-use crate::faults::usage_and_failures::{PluginUsage, TenantUsage};
+use crate::faults::usage_and_failures::{PluginUsage, UsageCounters};
 use crate::host::functions::HostState;
 use crate::host::measurements::AddedMeasurements;
 use crate::host::wasi;
@@ -91,7 +91,7 @@ pub(crate) struct LoadedPlugin {
     pub(crate) has_imports: bool,
     pub(crate) imports_wasi: bool,
     /// Usage by tenant. An uploaded plugin has only one entry.
-    usages: Mutex<HashMap<Tenant, Arc<TenantUsage>>>,
+    usages: Mutex<HashMap<Tenant, Arc<UsageCounters>>>,
     /// The duration of a batch, including retries.
     pub(crate) call_seconds: Histogram,
     /// Keeps faults from flooding the log.
@@ -452,7 +452,7 @@ impl LoadedPlugin {
         })
     }
 
-    pub(crate) fn tenant_usage(&self, tenant: &Tenant) -> Arc<TenantUsage> {
+    pub(crate) fn tenant_usage(&self, tenant: &Tenant) -> Arc<UsageCounters> {
         let mut usages = self.usages.lock();
         Arc::clone(usages.entry(tenant.clone()).or_default())
     }

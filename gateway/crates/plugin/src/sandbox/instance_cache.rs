@@ -109,7 +109,7 @@ impl InstanceCache {
 
     /// Takes a stateless instance of the same script that has other settings.
     pub(crate) fn take_spare(&mut self, instance: &PluginInstance) -> Option<LiveInstance> {
-        if instance.keeps_state() { None } else { self.spares.pop(instance.plugin()) }
+        if instance.may_use_spares() { self.spares.pop(instance.plugin()) } else { None }
     }
 
     /// Returns an instance after a call, or adds a new one.
@@ -124,7 +124,7 @@ impl InstanceCache {
     }
 
     fn keep_as_spare(&mut self, instance: &PluginInstance, live: LiveInstance) {
-        if instance.plugin().0.is_script() {
+        if instance.may_use_spares() {
             self.spares.put(instance.plugin().clone(), live);
         }
     }

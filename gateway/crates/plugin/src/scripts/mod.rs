@@ -5,3 +5,4 @@ pub(crate) mod module;
 pub(crate) mod position;
 mod source_map;
 mod tokens;
+mod variables;

@@ -7,6 +7,7 @@ use std::ops::Range;
 
 use super::source_map::SourceMap;
 use super::tokens::{Token, TokenKind, tokenize};
+use super::variables::changes_module_variables;
 
 /// The only module that a script can import.
 const GATEWAY_MODULE: &str = "tidegate";
@@ -23,6 +24,8 @@ pub struct ScriptModule {
     /// Each name that is imported from the gateway's module, or `*`, with its variable.
     pub(crate) imports: Vec<(String, String)>,
     pub(crate) source_map: Option<SourceMap>,
+    /// Whether the script is seen to change one of its module's variables.
+    pub(crate) changes_variables: bool,
 }
 
 impl ScriptModule {
@@ -44,7 +47,8 @@ impl ScriptModule {
                 _ => None,
             };
         }
-        Self { body: rewriter.apply_edits(), source_map, ..rewriter.module }
+        let changes_variables = changes_module_variables(text, &tokens);
+        Self { body: rewriter.apply_edits(), source_map, changes_variables, ..rewriter.module }
     }
 
     /// The name of the function or variable that the script exports under `name`.

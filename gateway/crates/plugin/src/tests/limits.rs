@@ -278,16 +278,17 @@ async fn repeated_failures_cause_quarantine() {
 
     let entry = plugins.quarantine().get(&tenants[0], id).unwrap();
     assert_eq!(*entry.reason, *last);
-    assert_eq!(plugins.quarantine().list(None), [(tenants[0].clone(), id.clone(), entry.clone())]);
+    let key = filter.plugin_use().key();
+    assert!(matches!(&plugins.quarantine().list(None)[..], [listed] if listed.key() == key));
     assert!(plugins.quarantine().list(Some(&tenants[1])).is_empty());
     assert!(plugins.quarantine().lift(&tenants[0], id) && !plugins.quarantine().lift(&tenants[0], id));
     assert_eq!(run_filter(&plugins, &filter, messages(1)).await, [Err(fault)]);
 
     let mut changes = plugins.quarantine().take_changes().unwrap();
-    assert_eq!(changes.recv().await, Some((tenants[0].clone(), id.clone(), Some(entry.clone()))));
-    assert_eq!(changes.recv().await, Some((tenants[0].clone(), id.clone(), None)));
+    assert_eq!(changes.recv().await, Some((key.clone(), Some(entry.clone()))));
+    assert_eq!(changes.recv().await, Some((key.clone(), None)));
     let restarted = start_with_replacement(&limits, FILTER, "wrong-length");
-    restarted.quarantine().restore(tenants[0].clone(), id.clone(), entry);
+    restarted.quarantine().restore(key.clone(), entry);
     let filter = restarted.configure(&tenants[0], restarted.built_in(FILTER), "", 1).await.unwrap();
     assert!(matches!(run_filter(&restarted, &filter, messages(1)).await[..], [Err(PluginFault::Quarantined(_))]));
 }

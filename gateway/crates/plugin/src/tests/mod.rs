@@ -15,6 +15,7 @@ mod scripts;
 mod state;
 mod stored_state;
 mod uploads;
+mod uses;
 mod wasi;
 
 use std::fs;

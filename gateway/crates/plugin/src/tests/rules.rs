@@ -74,7 +74,7 @@ async fn decisions_are_limited_and_errors_cause_no_quarantine() {
 }
 
 #[tokio::test]
-async fn timeouts_pause_only_their_rule_and_do_not_count_in_trials() {
+async fn a_rule_is_still_called_after_timeouts_which_do_not_count_in_trials() {
     let plugins = start(&PluginLimits { quarantine_faults: 2, quarantine_seconds: 3600, ..PluginLimits::default() });
     let instance = evaluating_rule(&plugins).await;
     let fault_of = async |mode, rule, code| {
@@ -83,9 +83,11 @@ async fn timeouts_pause_only_their_rule_and_do_not_count_in_trials() {
     for _ in 0..3 {
         assert_eq!(fault_of(RuleMode::Trial, "good", "for (;;);").await, Some("deadline"));
     }
-    assert_eq!(fault_of(RuleMode::Live, "good", "[]").await, None);
+    assert_eq!(instance.plugin_use().usage().last_fault, None);
+    assert_eq!(fault_of(RuleMode::Live, "rule", "[]").await, None);
     // A failed call is repeated on a new instance, so this counts twice.
-    assert_eq!(fault_of(RuleMode::Live, "bad", "for (;;);").await, Some("deadline"));
-    assert_eq!(fault_of(RuleMode::Live, "bad", "[]").await, Some("quarantined"));
-    assert_eq!(fault_of(RuleMode::Live, "good", "[]").await, None);
+    assert_eq!(fault_of(RuleMode::Live, "rule", "for (;;);").await, Some("deadline"));
+    assert!(instance.plugin_use().quarantine().is_some());
+    assert_eq!(fault_of(RuleMode::Live, "rule", "[]").await, None);
+    assert_eq!(instance.plugin_use().quarantine(), None);
 }

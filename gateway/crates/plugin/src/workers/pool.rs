@@ -232,7 +232,7 @@ impl WorkerPool {
         let plugin = instance.plugin();
         let usage = &instance.0.usage;
         // An input budgets the time of crashes for one thread.
-        if !plugin.world().decodes() || usage.failures().has_crashed_recently(limits, Instant::now()) {
+        if !plugin.world().decodes() || instance.plugin_use().failures().has_crashed_recently(limits, Instant::now()) {
             return 1;
         }
         // Together, the copies should need no more memory than one instance may have.
@@ -302,8 +302,7 @@ impl WorkerPool {
         let mut by_worker: Vec<Vec<PendingBatch<C>>> = self.all_queues().map(|_| Vec::new()).collect();
         for pending in pending {
             let messages = pending.batch.messages().len();
-            let fault = match admit(self.quarantine(), &self.caller.limits, &pending.instance, pending.batch.messages())
-            {
+            let fault = match admit(&self.caller.limits, &pending.instance, pending.batch.messages()) {
                 Admission::Fail(count, fault) if count == messages => fault,
                 _ => {
                     by_worker[self.worker_index(&pending.instance, pending.worker)].push(pending);
@@ -338,7 +337,7 @@ impl WorkerPool {
 
     /// The fault of an instance that is quarantined or not loaded.
     pub(crate) fn blocking_fault(&self, instance: &PluginInstance) -> Option<PluginFault> {
-        instance.plugin().load_fault().cloned().or_else(|| self.quarantine().fault_for(instance))
+        instance.plugin().load_fault().cloned().or_else(|| instance.quarantine_fault())
     }
 
     pub(crate) fn quarantine(&self) -> &Quarantine {

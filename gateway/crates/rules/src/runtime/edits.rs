@@ -53,8 +53,9 @@ impl TenantRules {
         // The instances stay configured until the step takes them over.
         let mut plugins = Vec::new();
         for (name, mut spec) in puts {
-            plugins
-                .extend(load_plugin(&self.context.app, self.tenant(), LoadMode::Strict, spec.plugin.as_mut()).await?);
+            plugins.extend(
+                load_plugin(&self.context.app, self.tenant(), LoadMode::Strict, &name, spec.plugin.as_mut()).await?,
+            );
             if set.definitions.get(name.as_str()).is_some_and(|existing| *existing.spec == spec) {
                 continue;
             }

@@ -160,7 +160,8 @@ impl LiveRules {
     async fn prepare(&mut self, rules: &[&Arc<Rule>], outage: &StoreOutage) -> Result<(), ApiError> {
         let app = &self.context.app;
         for rule in rules {
-            let plugin = load_plugin(app, &self.tenant, LoadMode::Lenient, rule.plugin.clone().as_mut()).await;
+            let plugin =
+                load_plugin(app, &self.tenant, LoadMode::Lenient, &rule.name, rule.plugin.clone().as_mut()).await;
             let plugin = plugin.unwrap_or_else(|error| {
                 tracing::error!(%error, rule = &*rule.name, "the plugin of a rule cannot be loaded");
                 None

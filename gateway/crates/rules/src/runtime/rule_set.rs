@@ -11,7 +11,7 @@ use tidegate_core::error::ApiError;
 use tidegate_core::site::{Calendar, SiteSettings};
 use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
-use tidegate_plugin::{PluginInstance, World};
+use tidegate_plugin::{PluginInstance, UseItem, World};
 use tidegate_store::{Statement, Value};
 
 use crate::spec::{Name, Rule, RuleSpec};
@@ -133,9 +133,10 @@ pub(super) async fn load_plugin(
     app: &App,
     tenant: &Tenant,
     mode: LoadMode,
+    rule: &str,
     plugin: Option<&mut PluginRef>,
 ) -> Result<Option<PluginInstance>, ApiError> {
     let Some(plugin) = plugin else { return Ok(None) };
     let loader = SubscriptionPluginLoader { registry: &app.registry, tenant, mode };
-    Ok(Some(loader.load(World::Rule, plugin, 0, "plugin").await?))
+    Ok(Some(loader.load(World::Rule, plugin, UseItem::Rule(rule.into()), "plugin").await?))
 }

@@ -33,7 +33,7 @@ use tidegate_core::error::ApiError;
 use tidegate_core::site::Calendar;
 use tidegate_csv::CsvOptions;
 use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
-use tidegate_plugin::{RuleMode, World};
+use tidegate_plugin::{RuleMode, UseItem, World};
 use tidegate_server::http::problem::Problem;
 use tokio::sync::watch;
 
@@ -138,7 +138,10 @@ impl Trial {
         let mut evaluator = SandboxEvaluator::new(app.plugins.clone(), tenant.clone(), RuleMode::Trial);
         if let Some(mut named) = rule.plugin.clone() {
             let loader = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Strict };
-            evaluator.set_plugin(&rule.name, Some(loader.load(World::Rule, &mut named, 0, "rule.plugin").await?));
+            evaluator.set_plugin(
+                &rule.name,
+                Some(loader.load(World::Rule, &mut named, UseItem::Trial, "rule.plugin").await?),
+            );
         }
         let settings = &app.config.rules;
         let limits = Limits {

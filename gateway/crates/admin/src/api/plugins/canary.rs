@@ -112,7 +112,7 @@ async fn update(
     let mut canary = request.into_canary(&old_route.extension, app.clock.now_ms())?;
     // Load the plugin before taking the lock, so that other requests do not wait for it.
     let loader = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Strict };
-    let instance = loader.load_canary(old_route.id, &mut canary).await?;
+    let instance = loader.load_canary(old_route.use_item(), &mut canary).await?;
     if canary.place.world == World::Transform
         && let Some(current) = old_route.transforms.get(canary.place.at)
     {
@@ -212,7 +212,7 @@ async fn undo_promotion(
     // The earlier plugin returns as a canary that is promoted at once.
     let loader = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::for_rollback(&named) };
     let mut canary = CanarySpec { place, named, share: 1.0, since_ms: app.clock.now_ms() };
-    let instance = loader.load_canary(old_route.id, &mut canary).await?;
+    let instance = loader.load_canary(old_route.use_item(), &mut canary).await?;
     let _subscription_guard = app.subscription_lock.lock().await;
     check_unchanged(&app, &caller, &id, &old_route)?;
     loader.ensure_not_deleted([&canary.named]).await?;

@@ -347,22 +347,19 @@ impl<'a> DryRun<'a> {
                     self.outcome = MessageOutcome::Consumed;
                     results.extend(outcome.messages.iter().map(|message| traced.replaced_by(message.clone())));
                 }
-                Err(fault) => match self
-                    .route
-                    .on_fault(&self.app.topics)
-                    .for_fault(&fault)
-                    .in_topic(self.route.topic.non_persistent)
-                {
-                    OnFault::Pass => results.push(traced),
-                    OnFault::Drop => self.outcome = MessageOutcome::Dropped,
-                    // The other results of a processor continue.
-                    OnFault::SetAside => self.outcome = MessageOutcome::Held,
-                    OnFault::Hold => {
-                        // The original is held, so none of its results is forwarded.
-                        self.outcome = MessageOutcome::Held;
-                        return Ok(Vec::new());
+                Err(fault) => {
+                    match self.route.on_fault(&self.app.topics).for_fault(&fault, self.route.topic.non_persistent) {
+                        OnFault::Pass => results.push(traced),
+                        OnFault::Drop => self.outcome = MessageOutcome::Dropped,
+                        // The other results of a processor continue.
+                        OnFault::SetAside => self.outcome = MessageOutcome::Held,
+                        OnFault::Hold => {
+                            // The original is held, so none of its results is forwarded.
+                            self.outcome = MessageOutcome::Held;
+                            return Ok(Vec::new());
+                        }
                     }
-                },
+                }
             }
         }
         Ok(results)

@@ -137,8 +137,7 @@ impl<'a> FreshInstance<'a> {
         let plugins = &self.app.plugins;
         let tenant = self.instance.tenant();
         let plugin = self.instance.plugin();
-        if let Some(quarantined) = plugins.quarantine().get(tenant, plugin.id()) {
-            let fault = PluginFault::Quarantined(quarantined.reason);
+        if let Some(fault) = self.instance.quarantine_fault() {
             return Err(PluginError::Fault { plugin: plugin.id().clone(), fault });
         }
         let runner = match self.runner.take() {

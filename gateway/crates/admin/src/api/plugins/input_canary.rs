@@ -14,7 +14,7 @@ use tidegate_engine::canary::{StartCanaryRequest, check_shared_state};
 use tidegate_engine::subscription_extension::{CanaryRollback, CanarySpec, PluginRef};
 use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use tidegate_input::{ActiveInput, Input};
-use tidegate_plugin::World;
+use tidegate_plugin::{UseItem, World};
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
@@ -101,7 +101,7 @@ async fn update(
     let mut canary = request.into_decoder_canary(&before.spec.decoder, app.clock.now_ms())?;
     tidegate_input::inherit_naming(&mut canary.named, Some(&before.spec.decoder));
     let loader = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Strict };
-    let instance = loader.load_canary(input.queue.id, &mut canary).await?;
+    let instance = loader.load_canary(UseItem::Input(input.queue.id), &mut canary).await?;
     check_shared_state(&before.decoder, &instance)?;
     before.spec.check_command_topics(instance.command_topics())?;
     if before.spec.decoder == canary.named {

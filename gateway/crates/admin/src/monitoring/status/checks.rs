@@ -2,13 +2,10 @@
 
 use std::time::Instant;
 
-use tidegate_base::message::Tenant;
-use tidegate_base::problems::{Component, Condition, ItemKind, Subject};
+use tidegate_base::problems::Component;
 use tidegate_base::telemetry::{objects_evicted, refusal_summaries};
-use tidegate_base::time::timestamps;
 use tidegate_broker::TenantStatistics;
 use tidegate_engine::backlog::TopicStatistics;
-use tidegate_plugin::{PluginId, QuarantineEntry};
 use tidegate_server::access::limits::offenders;
 use tidegate_server::access::{Principal, Role};
 
@@ -23,6 +20,7 @@ use super::kafka_checks::check_kafka;
 use super::loss_checks::check_losses;
 use super::mqtt_checks::{check_anonymous_user, check_broker};
 use super::output_checks::{check_endpoints, check_withdrawals};
+use super::plugin_checks::check_plugins;
 use super::publication_checks::check_publications;
 use super::replay_checks::{check_refills, check_replays};
 use super::rule_checks::check_rules;
@@ -37,7 +35,6 @@ use super::value_checks::check_omitted_sites;
 use crate::AdminState;
 use crate::jobs::retention::last_eviction::time_since_eviction;
 use crate::monitoring::endpoint_health::EndpointHealth;
-use crate::monitoring::quarantined_plugins::QuarantinedPlugins;
 use crate::monitoring::store_forecast::StoreUsage;
 
 /// Asks for the checks of what all tenants share: the stored data, the streams, Kafka and the disk.
@@ -120,10 +117,7 @@ pub(super) fn collect_status(
     let (running, mut replay_problems) = check_replays(app, tenant_filter, &endpoints.outputs, &names);
     replay_problems.extend(check_refills(app, topic_stats, &names));
     sections.push(StatusSection::new(Component::Replays, (running, replay_problems)));
-    sections.push(StatusSection::new(
-        Component::Plugins,
-        check_plugins(&QuarantinedPlugins::collect(app, tenant_filter), &names),
-    ));
+    sections.push(StatusSection::new(Component::Plugins, check_plugins(app, tenant_filter, &names)));
     let omitted_sites = app.influx.omitted_sites(own_tenant);
     sections.push(StatusSection::new(Component::Values, check_omitted_sites(&omitted_sites, principal)));
     if let Some(SharedChecks { usage }) = shared {
@@ -144,24 +138,4 @@ pub(super) fn collect_status(
         sections.push(StatusSection::new(Component::Backup, app.backups.check(&app.config.backup, &app.clock)));
     }
     sections
-}
-
-fn check_plugins(quarantined: &QuarantinedPlugins, names: &DisplayNames<'_>) -> (String, Vec<StatusProblem>) {
-    // Omit the reason, which may contain message data.
-    let to_problem = |(tenant, plugin, quarantine): &(Tenant, PluginId, QuarantineEntry)| {
-        let name = names.qualify(tenant, &plugin.to_string());
-        let since = timestamps::format_ms(quarantine.since_ms);
-        let description = format!("{name} since {since}; see `tidegate plugin logs {}`", plugin.name);
-        StatusProblem::about(
-            Subject::item(ItemKind::Plugin, plugin),
-            &names.of_tenant(tenant),
-            Condition::Quarantined,
-            description,
-        )
-    };
-    let summary = match quarantined.unused {
-        0 => "no plugins quarantined".to_owned(),
-        unused => format!("no plugins in use are quarantined; unused versions in quarantine: {unused}"),
-    };
-    (summary, quarantined.in_use.iter().map(to_problem).collect())
 }

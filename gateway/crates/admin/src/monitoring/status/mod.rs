@@ -16,6 +16,7 @@ mod kafka_checks;
 mod loss_checks;
 mod mqtt_checks;
 mod output_checks;
+mod plugin_checks;
 mod publication_checks;
 mod remedies;
 mod replay_checks;

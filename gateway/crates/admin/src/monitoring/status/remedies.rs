@@ -74,7 +74,7 @@ fn general_remedy(component: Component) -> &'static str {
         Component::Logins => "Correct the client's login, or add its user.",
         Component::Losses => "Remove the cause, and acknowledge the loss.",
         Component::Mqtt => "Check the client that reaches the broker's limit, or raise that limit.",
-        Component::Plugins => "Correct the plugin, or release it from quarantine.",
+        Component::Plugins => "Correct the plugin or its settings in that item, or release the plugin.",
         Component::Publications => "Correct the client's topic, payload or permissions.",
         Component::Queues => "Repair or resume the output, or raise its quota.",
         Component::Replays => "Check the receiver, or cancel the replay.",

@@ -1,0 +1,60 @@
+//! Names the item that a use of a plugin belongs to.
+
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tidegate_plugin::{PluginUse, UseItem};
+
+use crate::AdminState;
+
+/// The subscription, output, input or rule that uses a plugin.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct UsingItem {
+    /// The kind of item.
+    #[schemars(extend("enum" = ["subscription", "output", "input", "rule"]))]
+    pub kind: String,
+    /// The id of a subscription.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+    /// The name. For a subscription, that of its queue. A subscription of NGSI-LD has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+}
+
+impl fmt::Display for UsingItem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (&self.id, &self.name) {
+            (Some(id), Some(name)) => write!(f, "{} {id} ({name})", self.kind),
+            (Some(label), None) | (None, Some(label)) => write!(f, "{} {label}", self.kind),
+            (None, None) => f.write_str(&self.kind),
+        }
+    }
+}
+
+/// `None` if the item is still being created, or has just been deleted.
+pub(crate) fn describe(app: &AdminState, plugin_use: &PluginUse) -> Option<UsingItem> {
+    let tenant = plugin_use.tenant();
+    let item = |kind: &str, id, name| UsingItem { kind: kind.to_owned(), id, name };
+    match plugin_use.item() {
+        UseItem::Subscription(id) | UseItem::AuditOutput(id) => {
+            let route = app.routes.get(tenant, *id)?;
+            Some(match route.topic.owning_output() {
+                Some(output) => item("output", None, Some(output.to_owned())),
+                None => item("subscription", Some(id.to_string()), Some(route.topic.name.to_string())),
+            })
+        }
+        UseItem::NgsiSubscription(id) => {
+            let subscriptions = app.ngsi.subscriptions.list(tenant);
+            let subscription = subscriptions.iter().find(|subscription| subscription.row_id == *id)?;
+            Some(item("subscription", Some(subscription.id.to_string()), None))
+        }
+        UseItem::Input(id) => {
+            let input = app.inputs.list(Some(tenant)).into_iter().find(|input| input.queue.id == *id)?;
+            Some(item("input", None, Some(input.queue.name.to_string())))
+        }
+        UseItem::Rule(name) => Some(item("rule", None, Some(name.to_string()))),
+        UseItem::Trial => None,
+    }
+}

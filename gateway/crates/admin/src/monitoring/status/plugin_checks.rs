@@ -1,0 +1,68 @@
+//! Names the uses of plugins that are in quarantine, exceed their limits, or fail without a trace in a queue.
+//!
+//! The problems omit the text of a fault, which may quote a message.
+
+use std::time::Instant;
+
+use tidegate_base::message::Tenant;
+use tidegate_base::problems::{Condition, ItemKind, Subject};
+use tidegate_base::time::timestamps;
+use tidegate_engine::subscription_extension::OnFault;
+use tidegate_plugin::{PluginUse, RecentFaults};
+
+use super::display_names::DisplayNames;
+use super::section::StatusProblem;
+use crate::AdminState;
+use crate::monitoring::plugin_uses::describe;
+
+/// One broken plugin can have thousands of uses, and each problem can become an alarm.
+const MAX_PROBLEMS_PER_TENANT: usize = 20;
+
+pub(super) fn check_plugins(
+    app: &AdminState,
+    tenant: Option<&Tenant>,
+    names: &DisplayNames<'_>,
+) -> (String, Vec<StatusProblem>) {
+    let uses = app.plugins.uses(tenant);
+    let mut findings: Vec<_> =
+        uses.iter().filter_map(|plugin_use| Some((plugin_use, find_problem(app, plugin_use)?))).collect();
+    findings.sort_by_key(|(plugin_use, _)| {
+        (plugin_use.tenant().to_string(), plugin_use.item().clone(), plugin_use.plugin().name.clone())
+    });
+    let summary = match findings.len() {
+        0 => "no plugins quarantined".to_owned(),
+        failing => format!("{failing} of {} uses of plugins are failing", uses.len()),
+    };
+    let by_tenant = findings.chunk_by(|(first, _), (second, _)| first.tenant() == second.tenant());
+    let shown = by_tenant.flat_map(|findings| findings.iter().take(MAX_PROBLEMS_PER_TENANT));
+    let problems = shown.filter_map(|(plugin_use, (condition, text))| {
+        let plugin = plugin_use.plugin();
+        let name = format!("{plugin} in {}", describe(app, plugin_use)?);
+        let of_tenant = names.of_tenant(plugin_use.tenant());
+        let description = format!("{name}{of_tenant} {text}; see `tidegate plugin logs {}`", plugin.name);
+        Some(StatusProblem::about(Subject::item(ItemKind::Plugin, &name), &of_tenant, *condition, description))
+    });
+    (summary, problems.collect())
+}
+
+/// The text follows the name of the use.
+fn find_problem(app: &AdminState, plugin_use: &PluginUse) -> Option<(Condition, String)> {
+    if let Some(quarantine) = plugin_use.quarantine() {
+        return Some((Condition::Quarantined, format!("since {}", timestamps::format_ms(quarantine.since_ms))));
+    }
+    let RecentFaults { count, timeouts, out_of_memory, .. } = plugin_use.recent_faults(Instant::now())?;
+    let text = if timeouts > 0 {
+        format!("has exceeded its time limit (plugins.call_ms); recent faults: {count}")
+    } else if out_of_memory > 0 {
+        format!("has exceeded its memory limit; recent faults: {count}")
+    } else {
+        // Messages that are held or set aside are a problem of their queue.
+        let route = app.routes.get(plugin_use.tenant(), plugin_use.item().route_id()?)?;
+        match route.on_fault(&app.topics) {
+            OnFault::Drop => format!("fails on messages, which are dropped; recent faults: {count}"),
+            OnFault::Pass => format!("fails on messages, which pass without it; recent faults: {count}"),
+            OnFault::SetAside | OnFault::Hold => return None,
+        }
+    };
+    Some((Condition::Faulty, text))
+}

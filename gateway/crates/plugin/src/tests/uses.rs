@@ -1,0 +1,93 @@
+//! Faults and quarantine belong to one use, also where uses share an instance or a call.
+
+use std::time::Instant;
+
+use super::*;
+use crate::UseItem;
+
+const PICKY: &str = "({ type }, { broken }) => { if (broken || type === 'bad') throw new Error('no'); \
+                     while (type === 'loop'); return true }";
+
+fn strict_limits() -> PluginLimits {
+    PluginLimits { quarantine_faults: 3, quarantine_seconds: 3600, ..quick_limits() }
+}
+
+async fn use_of(plugins: &Plugins, plugin: &Plugin, settings: &str, item: UseItem) -> PluginInstance {
+    plugins.configure(&"t1".into(), plugin, settings, item).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_quarantine_stops_only_its_use_and_ends_with_it() {
+    let plugins = start(&strict_limits());
+    let mut changes = plugins.quarantine().take_changes().unwrap();
+    let picky = script(&plugins, World::Filter, PICKY).await.unwrap();
+    let broken = use_of(&plugins, &picky, r#"{"broken":true}"#, 1.into()).await;
+    let good = use_of(&plugins, &picky, "{}", 2.into()).await;
+    run_filter(&plugins, &broken, messages(3)).await;
+    assert!(matches!(run_filter(&plugins, &broken, messages(1)).await[..], [Err(PluginFault::Quarantined(_))]));
+    assert_eq!(run_filter(&plugins, &good, messages(1)).await, [Ok(true)]);
+
+    let again = use_of(&plugins, &picky, r#"{"broken":true}"#, 1.into()).await;
+    assert!(again.plugin_use().quarantine().is_some(), "another edit of the item does not release it");
+    let key = broken.plugin_use().key().clone();
+    assert!(matches!(changes.try_recv(), Ok((changed, Some(_))) if changed == key));
+    drop((broken, again));
+    assert_eq!(changes.recv().await, Some((key, None)));
+    assert_eq!(plugins.uses(None).len(), 1);
+}
+
+#[tokio::test]
+async fn a_shared_call_counts_a_fault_only_for_the_uses_of_its_message() {
+    let plugins = start(&strict_limits());
+    let picky = script(&plugins, World::Filter, PICKY).await.unwrap();
+    let good = use_of(&plugins, &picky, "{}", 1.into()).await;
+    let unlucky = use_of(&plugins, &picky, "{}", 2.into()).await;
+    assert_eq!(good, unlucky);
+    let call = async |through: &PluginInstance, selected: &[(&str, &PluginInstance)]| {
+        let messages: Vec<_> = selected.iter().map(|(kind, _)| message(kind, "{}")).collect();
+        let uses = selected.iter().map(|(_, instance)| std::iter::once(instance.plugin_use()));
+        let shared = through.clone().shared_by(messages.iter().zip(uses));
+        let results = run_filter(&plugins, &shared, messages).await;
+        results.into_iter().map(|result| result.err().map_or("ok", |fault| fault.kind())).collect::<Vec<_>>()
+    };
+    let failing = [("bad", &unlucky), ("a", &good), ("bad", &unlucky), ("bad", &unlucky), ("a", &good)];
+    assert_eq!(call(&good, &failing).await, ["refused", "ok", "refused", "refused", "ok"]);
+    assert!(unlucky.plugin_use().quarantine().is_some() && good.plugin_use().quarantine().is_none());
+    assert_eq!(call(&unlucky, &[("a", &unlucky), ("a", &good)]).await, ["quarantined", "ok"]);
+
+    plugins.quarantine().lift(good.tenant(), picky.id());
+    assert_eq!(call(&good, &[("loop", &unlucky), ("a", &good)]).await, ["deadline", "ok"]);
+    assert!(unlucky.plugin_use().has_exceeded_limits() && !good.plugin_use().has_exceeded_limits());
+}
+
+#[tokio::test]
+async fn no_instance_carries_data_to_another_audience() {
+    let plugins = start(&PluginLimits::default());
+    // The alias hides the change from `changes_module_variables`.
+    let text =
+        "const box = {}; export default ({ type }) => { const b = box, seen = b.last; b.last = type; return !seen }";
+    let hidden = script(&plugins, World::Filter, text).await.unwrap();
+    let items = [UseItem::AuditOutput(1), UseItem::AuditOutput(2), UseItem::NgsiSubscription(3), 4.into()];
+    let counter = script(&plugins, World::Filter, "let n = 0; export default () => ++n === 1").await.unwrap();
+    let counting = [5, 6].map(|id| (&counter, UseItem::Subscription(id)));
+    for (plugin, item) in items.map(|item| (&hidden, item)).into_iter().chain(counting) {
+        let filter = use_of(&plugins, plugin, "{}", item.clone()).await;
+        assert_eq!(run_filter(&plugins, &filter, messages(2)).await, [Ok(true), Ok(false)], "{item:?}");
+    }
+}
+
+#[tokio::test]
+async fn recent_faults_end_after_a_quiet_time_or_a_release() {
+    let plugins = start(&strict_limits());
+    let filter = use_of(&plugins, &script(&plugins, World::Filter, PICKY).await.unwrap(), "{}", 1.into()).await;
+    for fault in [PluginFault::Deadline, PluginFault::Refused("no".into()), PluginFault::Quarantined("no".into())] {
+        filter.record_result::<bool>(&Err(fault), Duration::ZERO);
+    }
+    let recent = |minutes| {
+        let faults = filter.plugin_use().recent_faults(Instant::now() + Duration::from_mins(minutes));
+        faults.map(|faults| (faults.count, faults.timeouts))
+    };
+    assert_eq!([recent(0), recent(15)], [Some((2, 1)), None]);
+    plugins.quarantine().lift(filter.tenant(), filter.plugin().id());
+    assert_eq!(recent(0), None);
+}
