@@ -46,7 +46,7 @@ test("plugins", async (t) => {
       context: "tenant",
       subscription: "cloud",
       subscriptionFilter: { apis: ["events"] },
-      tidegate: { filters: [{ plugin: "hot-one" }], onFault: "drop" },
+      tidegate: { filters: [{ plugin: "hot-one" }], onFault: "hold" },
     });
     await gateway.api("PUT", "/tidegate/v1/streams/sink", {});
     await gateway.api("POST", "/tidegate/v1/consumers",

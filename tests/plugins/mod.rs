@@ -24,3 +24,4 @@ mod site_zone_and_units;
 mod state_and_logs;
 mod tables;
 pub(crate) mod trials;
+mod uses;

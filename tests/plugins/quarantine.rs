@@ -46,11 +46,12 @@ async fn quarantine_survives_a_restart() {
         assert_eq!(gateway.metric("tidegate_plugin_quarantined").await, f64::from(u8::from(value >= 5)), "{value}");
         gateway.measure(&device, "t", value).await;
     }
-    assert_eq!(gateway.metric("tidegate_plugin_calls_total").await, 5.0);
+    assert_eq!(gateway.metric("tidegate_plugin_calls_total").await, 8.0, "only evaluated messages are dropped");
     gateway.restart().await;
     gateway.measure(&device, "t", 8).await;
     assert_eq!(gateway.metric("tidegate_plugin_quarantined").await, 1.0);
     assert_eq!(gateway.metric("tidegate_plugin_calls_total").await, 0.0);
+    assert_eq!(get_plugin(&gateway, "type-filter").await["heldMessages"], 1, "an unevaluated message is not dropped");
 }
 
 #[tokio::test]
@@ -105,32 +106,29 @@ async fn plugin_that_keeps_failing_is_quarantined_again() {
 #[tokio::test]
 async fn script_that_throws_on_everything_is_quarantined() {
     let gateway = Gateway::with_config("[plugins]\nquarantine_faults = 5\n").await;
-    let (good, bad) = (gateway.device("good").await, gateway.device("bad").await);
-    let text =
-        format!("({{ source }}) => {{ if (source === '{bad}') throw new Error('no such reading'); return true }}");
+    let good = gateway.device("good").await;
+    let text = format!("({{ source }}) => {{ if (source !== '{good}') throw new Error('no reading'); return true }}");
     for (name, text) in [("bad-device", &*text), ("broken", "() => { throw new Error('no such setting') }")] {
         let upload = gateway.call("POST", &format!("{PATH}?name={name}&world=filter"));
         upload.body("text/javascript", text.to_owned()).await.expect(201);
-        for device in [&good, &bad] {
-            let mut subscription = measurement_subscription(&name.replace('-', ""), device);
-            subscription["tidegate"] = json!({"filters": [{"plugin": name}], "onFault": "drop"});
-            gateway.subscribe(&subscription).await;
-        }
+        let mut subscription = tenant_subscription(&name.replace('-', ""), &["measurements"]);
+        subscription["tidegate"] = json!({"filters": [{"plugin": name}], "onFault": "hold"});
+        gateway.subscribe(&subscription).await;
     }
     let mut consumer = gateway.consumer("baddevice", "subA").await;
     let _other = gateway.consumer("broken", "subA").await;
     gateway.measure(&good, "t", 0).await;
-    for value in 1..30 {
-        gateway.measure(&bad, "t", value).await;
+    for value in 1..10 {
+        gateway.measure(&gateway.device(&format!("bad{value}")).await, "t", value).await;
     }
     gateway.measure(&good, "t", 30).await;
     for value in [0, 30] {
         assert_eq!(value_of(&consumer.receive().await.json()), value);
     }
     let healthy = get_plugin(&gateway, "bad-device/versions/1").await;
-    assert_eq!((healthy.get("quarantine"), &healthy["usage"]["faults"]), (None, &json!({"refused": 29})), "{healthy}");
+    assert_eq!((healthy.get("quarantine"), &healthy["heldMessages"]), (None, &json!(9)), "{healthy}");
     let broken = get_plugin(&gateway, "broken/versions/1").await;
-    assert_eq!(broken["usage"]["faults"], json!({"refused": 5, "quarantined": 26}), "{broken}");
+    assert_eq!(broken["heldMessages"], 11, "{broken}");
     let reason = broken["quarantine"]["reason"].as_str().unwrap();
     assert!(reason.contains("Error: no such setting (line 1, column"), "{broken}");
     assert_eq!(broken["usage"]["lastFault"]["reason"], broken["quarantine"]["reason"], "{broken}");
@@ -270,7 +268,7 @@ async fn devices_that_crash_a_plugin_do_not_stop_it_for_others() {
         let upload = gateway.call("POST", &format!("{PATH}?name=my-{world}&world={world}"));
         upload.body("text/javascript", text).await.expect(201);
         let mut subscription = tenant_subscription(world, &["measurements"]);
-        subscription["tidegate"] = json!({list: [{"plugin": format!("my-{world}")}], "onFault": "drop"});
+        subscription["tidegate"] = json!({list: [{"plugin": format!("my-{world}")}], "onFault": "hold"});
         gateway.subscribe(&subscription).await;
         consumers.push(gateway.consumer(world, "reader").await);
     }
@@ -291,9 +289,10 @@ async fn devices_that_crash_a_plugin_do_not_stop_it_for_others() {
     }
 
     // A release also ends their exclusion.
+    let timeouts = async || get_plugin(&gateway, "my-filter/versions/1").await["usage"]["faults"]["deadline"].as_u64();
+    let before = timeouts().await;
     release(&gateway, "my-filter").await;
-    gateway.measure(&bad[0], "t", 2).await;
-    assert_eq!(value_of(&consumers[0].receive().await.json()), 2);
+    assert!(timeouts().await > before);
 }
 
 #[tokio::test]

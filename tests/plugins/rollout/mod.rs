@@ -530,7 +530,7 @@ async fn rollback_undoes_a_roll_after_a_restart() {
 }
 
 #[tokio::test]
-async fn quarantine_of_an_unused_version_needs_no_attention() {
+async fn a_quarantine_ends_when_its_version_is_replaced() {
     let config = "[plugins]\nquarantine_faults = 1\n";
     let mut fixture = RolloutFixture::with_config(config, "threshold", above(50)).await;
     upload(&fixture.gateway, "hot", &component("faulty/wrong-length")).await.expect(201);
@@ -545,6 +545,6 @@ async fn quarantine_of_an_unused_version_needs_no_attention() {
     fixture.assert_receives(&[60]).await;
     fixture.gateway.restart().await;
     let (_, status, _) = fixture.gateway.run(&["status"], "");
-    assert!(status.contains("no plugins in use are quarantined; unused versions in quarantine: 1"), "{status}");
+    assert!(status.contains("no plugins quarantined"), "{status}");
     assert_eq!(fixture.gateway.metric("tidegate_plugin_quarantined").await, 0.0);
 }

@@ -1,0 +1,105 @@
+//! The faults, quarantine and cost of a plugin belong to one use: its settings in one item.
+
+use serde_json::{Value, json};
+
+use super::processors::wait_for_held;
+use crate::devices::inputs::upload_script;
+use crate::harness::{Consumer, Gateway, eventually, measurement, measurement_subscription, value_of};
+
+/// Fails on readings from 100, or on all with `broken`, and loops on 13.
+const PICKY: &str = "export default function filter({ body }, { broken }) {
+  const { value } = body.c8y_Reading.R;
+  if (broken || value >= 100) throw new Error('refused');
+  while (value === 13);
+  return true;
+}";
+
+async fn start() -> (Gateway, String) {
+    let gateway = Gateway::with_config("[plugins]\nquarantine_faults = 3\n").await;
+    upload_script(&gateway, "picky", PICKY).await.expect(201);
+    let pump = gateway.device("pump").await;
+    (gateway, pump)
+}
+
+/// Returns the subscription's id.
+async fn subscribe(
+    gateway: &Gateway,
+    queue: &str,
+    device: &str,
+    settings: Value,
+    on_fault: &str,
+) -> (String, Consumer) {
+    let mut subscription = measurement_subscription(queue, device);
+    subscription["tidegate"] = json!({"filters": [{"plugin": "picky", "settings": settings}], "onFault": on_fault});
+    let id = gateway.subscribe(&subscription).await["id"].as_str().unwrap().to_owned();
+    (id, gateway.consumer(queue, "reader").await)
+}
+
+async fn post(gateway: &Gateway, readings: impl IntoIterator<Item = (&String, u64)>) {
+    let all: Vec<_> = readings.into_iter().map(|(device, value)| measurement(device, "t", value)).collect();
+    gateway.post("/measurement/measurements", &json!({"measurements": all})).await.expect(201);
+}
+
+async fn assert_receives(consumer: &mut Consumer, values: impl IntoIterator<Item = u64>) {
+    for value in values {
+        assert_eq!(value_of(&consumer.receive().await.json()), value);
+    }
+}
+
+/// The lines of `tidegate status` that name the plugin.
+fn plugin_problems(gateway: &Gateway) -> Vec<String> {
+    let (_, status, _) = gateway.run(&["status"], "");
+    status.lines().filter(|line| line.contains("picky version 1")).map(str::to_owned).collect()
+}
+
+#[tokio::test]
+async fn bad_settings_quarantine_only_their_use_until_it_is_deleted() {
+    let (mut gateway, pump) = start().await;
+    let (bad, _) = subscribe(&gateway, "Bad", &pump, json!({"broken": true}), "hold").await;
+    let (_, mut good) = subscribe(&gateway, "Good", &pump, json!({}), "drop").await;
+    let quarantined = async |gateway: &Gateway| gateway.metric("tidegate_plugin_quarantined").await;
+    gateway.measure(&pump, "t", 0).await;
+    assert_receives(&mut good, [0]).await;
+    good.close().await;
+    eventually("the quarantine", async || (quarantined(&gateway).await == 1.0).then_some(())).await;
+    let problems = plugin_problems(&gateway);
+    assert!(matches!(&problems[..], [line] if line.contains(&format!("in subscription {bad} (Bad)"))), "{problems:?}");
+
+    gateway.restart().await;
+    let mut good = gateway.reconnect("Good", "reader").await;
+    post(&gateway, (1..5).map(|value| (&pump, value))).await;
+    while value_of(&good.receive().await.json()) != 1 {}
+    assert_receives(&mut good, 2..5).await;
+    assert_eq!(quarantined(&gateway).await, 1.0);
+    wait_for_held(&gateway, "Bad", 5).await;
+    gateway.call("DELETE", &format!("/notification2/subscriptions/{bad}")).await.expect(204);
+    eventually("its end", async || (quarantined(&gateway).await == 0.0).then_some(())).await;
+}
+
+#[tokio::test]
+async fn bad_messages_cost_no_good_one_under_drop_or_pass_and_show_in_the_status() {
+    let (gateway, pump) = start().await;
+    let (_, mut dropping) = subscribe(&gateway, "Drop", &pump, json!({}), "drop").await;
+    let (_, mut passing) = subscribe(&gateway, "Pass", &pump, json!({}), "pass").await;
+    post(&gateway, (100..120).chain(0..10).map(|value| (&pump, value))).await;
+    assert_receives(&mut dropping, 0..10).await;
+    assert_receives(&mut passing, (100..120).chain(0..10)).await;
+    let problems = plugin_problems(&gateway);
+    assert_eq!(problems.len(), 2, "{problems:?}");
+    assert!(problems[0].contains("(Drop) fails on messages, which are dropped; recent faults: 20"), "{problems:?}");
+    assert!(problems[1].contains("(Pass) fails on messages, which pass without it"), "{problems:?}");
+}
+
+#[tokio::test]
+async fn a_loop_in_a_shared_call_is_blamed_only_on_the_use_of_its_message() {
+    let (gateway, pump) = start().await;
+    let fan = gateway.device("fan").await;
+    let (_, mut good) = subscribe(&gateway, "Good", &fan, json!({}), "set-aside").await;
+    let (looping, _consumer) = subscribe(&gateway, "Loops", &pump, json!({}), "set-aside").await;
+    post(&gateway, [(&fan, 1), (&pump, 13), (&fan, 2)]).await;
+    assert_receives(&mut good, [1, 2]).await;
+    wait_for_held(&gateway, "Loops", 1).await;
+    let problems = plugin_problems(&gateway);
+    let expected = format!("in subscription {looping} (Loops) has exceeded its time limit");
+    assert!(matches!(&problems[..], [line] if line.contains(&expected)), "{problems:?}");
+}
