@@ -55,7 +55,7 @@ async fn components_that_fail_on_messages() {
     run_attacks(&gateway, filters.into_iter().chain(transforms)).await;
 }
 
-// With default settings, the plugins are soon quarantined and then cost nothing.
+// With default settings, the plugins are soon quarantined, and cost nothing once they have used their share of the time.
 #[tokio::test]
 async fn looping_plugins_are_quarantined() {
     for plugins in [1, 4] {
@@ -77,6 +77,13 @@ async fn looping_plugins_are_quarantined() {
             }
         };
         bystanders.assert_unaffected_by(&format!("{plugins} looping plugins, until quarantine"), attack).await;
+        // That share is six seconds for each plugin.
+        if plugins > 1 {
+            continue;
+        }
+        while gateway.metric("tidegate_messages_held").await == 0.0 {
+            measure(999).await;
+        }
         let calls = || gateway.metric("tidegate_plugin_calls_total");
         let before = calls().await;
         for value in 1_000..1_010 {

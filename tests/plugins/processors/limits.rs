@@ -153,6 +153,7 @@ async fn a_hostile_processor_is_quarantined_and_harms_no_other_subscription_or_t
     // The timer fails again and again.
     eventually("the quarantine", async || version().await.get("quarantine").cloned()).await;
     attack("quarantined").await;
+    assert_eq!(own.receive().await.json()["type"], "quarantined", "a good message is still evaluated");
     wait_for_held(&gateway, "Hostile", 0).await;
 
     gateway.call("POST", &format!("{PATH}/hostile/release")).await.expect(200);
