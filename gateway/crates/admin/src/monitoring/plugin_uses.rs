@@ -46,8 +46,9 @@ pub(crate) fn describe(app: &AdminState, plugin_use: &PluginUse) -> Option<Using
             })
         }
         UseItem::NgsiSubscription(id) => {
+            let route = app.routes.get(tenant, *id)?;
             let subscriptions = app.ngsi.subscriptions.list(tenant);
-            let subscription = subscriptions.iter().find(|subscription| subscription.row_id == *id)?;
+            let subscription = subscriptions.iter().find(|subscription| subscription.topic == route.topic)?;
             Some(item("subscription", Some(subscription.id.to_string()), None))
         }
         UseItem::Input(id) => {

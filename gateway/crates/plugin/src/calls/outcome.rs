@@ -39,6 +39,9 @@ pub enum PluginFault {
     /// The guest returned an error for this message or for its settings.
     #[error("the plugin refused: {0}")]
     Refused(Box<str>),
+    /// The use has no capacity for the state of this message. The text names the setting.
+    #[error("the plugin's state is full: {0}")]
+    StateFull(Box<str>),
     /// The message was not evaluated: the gateway is stopping, it waits behind a failed message of its source, or a
     /// decoder or processor has already returned too much data for the batch.
     #[error("the gateway is stopping")]
@@ -62,13 +65,14 @@ impl PluginFault {
     }
 
     /// All values of [`PluginFault::kind`].
-    pub const KINDS: [&str; 10] = [
+    pub const KINDS: [&str; 11] = [
         "trap",
         "deadline",
         "memory",
         "wrong_length",
         "output",
         "refused",
+        "state_full",
         "stopped",
         "quarantined",
         "unavailable",
@@ -85,6 +89,7 @@ impl PluginFault {
             Self::WrongLength { .. } => "wrong_length",
             Self::Output(_) => "output",
             Self::Refused(_) => "refused",
+            Self::StateFull(_) => "state_full",
             Self::Stopped => "stopped",
             Self::Quarantined(_) => "quarantined",
             Self::Unavailable(_) => "unavailable",

@@ -79,6 +79,7 @@ pub(crate) fn record_failed_call<M: CallInput>(
         | PluginFault::Output(_)
         | PluginFault::Deadline => true,
         PluginFault::Refused(_)
+        | PluginFault::StateFull(_)
         | PluginFault::Stopped
         | PluginFault::Quarantined(_)
         | PluginFault::Unavailable(_)
