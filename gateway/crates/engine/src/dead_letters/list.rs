@@ -1,6 +1,5 @@
 //! The dead letters of one output or consumer.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -12,8 +11,8 @@ use tidegate_base::config::Config;
 use tidegate_base::message::RecordRef;
 use tidegate_store::{Statement, StoreError, Value, estimate_table_bytes};
 
+use super::index::{DeadLetterIndex, ListLimits};
 use super::overflow::{DroppedLetter, Overflow, loss_of};
-use super::overtaking::NewestLetters;
 use crate::backlog::{GapKind, ReplayReceiver, TopicKey, TopicRegistry, request_refused_statement};
 use crate::writer::{Change, WriteError, Writer};
 
@@ -90,8 +89,7 @@ pub(crate) struct DeadLetterStore {
     topics: TopicRegistry,
     clock: Clock,
     queries: &'static Queries,
-    max_count: usize,
-    max_bytes: u64,
+    limits: ListLimits,
 }
 
 /// A message that the receiver has refused.
@@ -146,28 +144,6 @@ pub struct DeadLetters {
     last_delivered: AtomicU64,
 }
 
-#[derive(Default)]
-struct DeadLetterIndex {
-    /// By message id.
-    entries: BTreeMap<u64, IndexEntry>,
-    dropped: u64,
-    /// Whether a message has not fitted since the entries last changed.
-    is_full: bool,
-    newest: NewestLetters,
-}
-
-struct IndexEntry {
-    bytes: u64,
-    /// Whether history can give the message back.
-    is_refillable: bool,
-}
-
-impl IndexEntry {
-    fn new(bytes: u64, record_id: Option<u64>) -> Self {
-        Self { bytes, is_refillable: record_id.is_some_and(|id| id != RecordRef::TIMER_ID) }
-    }
-}
-
 impl DeadLetterStore {
     pub(crate) fn new(
         kind: OwnerKind,
@@ -181,8 +157,8 @@ impl DeadLetterStore {
             OwnerKind::Output => &queries!("dead_letter", "push"),
             OwnerKind::Consumer => &queries!("consumer_dead_letter", "consumer"),
         };
-        let max_count = config.push.dead_letters;
-        Self { readers, writer, topics, clock, queries, max_count, max_bytes: config.push.dead_letter_bytes }
+        let limits = ListLimits { count: config.push.dead_letters, bytes: config.push.dead_letter_bytes };
+        Self { readers, writer, topics, clock, queries, limits }
     }
 
     /// Creates the empty list of a new owner.
@@ -210,8 +186,12 @@ impl DeadLetterStore {
     ) -> Result<DeadLetters, StoreError> {
         let query = sqlx::query_as(self.queries.sizes);
         let rows: Vec<(u64, u64, Option<u64>)> = query.bind(owner_id.cast_signed()).fetch_all(&self.readers).await?;
-        let entries = rows.into_iter().map(|(id, bytes, record_id)| (id, IndexEntry::new(bytes, record_id))).collect();
-        let index = Mutex::new(DeadLetterIndex { entries, dropped, ..DeadLetterIndex::default() });
+        let mut index = DeadLetterIndex::default();
+        index.dropped = dropped;
+        for (id, bytes, record_id) in rows {
+            index.insert(id, bytes, record_id);
+        }
+        let index = Mutex::new(index);
         Ok(DeadLetters { index, last_delivered: last_delivered.into(), ..self.create(owner_id, topic, consumer) })
     }
 }
@@ -219,9 +199,8 @@ impl DeadLetterStore {
 impl DeadLetters {
     /// The current size of the list, without a query.
     pub fn totals(&self) -> DeadLetterTotals {
-        let DeadLetterIndex { entries, dropped, .. } = &*self.index.lock();
-        let bytes = entries.values().map(|entry| entry.bytes).sum();
-        DeadLetterTotals { count: entries.len() as u64, bytes, dropped: *dropped }
+        let index = self.index.lock();
+        DeadLetterTotals { count: index.count() as u64, bytes: index.bytes(), dropped: index.dropped }
     }
 
     /// Whether the list has refused a message, which therefore stays in its queue.
@@ -245,15 +224,17 @@ impl DeadLetters {
     }
 
     /// Whether the receiver may have accepted a later message of the same device and API as this entry.
-    pub(crate) fn is_overtaken(&self, message_id: u64, frame: &[u8]) -> bool {
-        !self.index.lock().newest.contains(message_id, frame)
+    pub(crate) fn is_overtaken(&self, message_id: u64) -> bool {
+        !self.index.lock().newest.contains(message_id)
     }
 
     /// Stores a refused message.
     pub(crate) async fn add(&self, message_id: u64, frame: &Bytes, error: &str) -> Result<(), SetAsideError> {
         let mut overflow = self.change_lock.lock().await;
         let last_delivered = self.last_delivered.load(Ordering::Relaxed);
-        let Some(evicted) = self.entries_to_evict(message_id, frame.len() as u64, last_delivered) else {
+        let evicted =
+            self.index.lock().entries_to_evict(message_id, frame.len() as u64, last_delivered, self.store.limits);
+        let Some(evicted) = evicted else {
             self.index.lock().is_full = true;
             return Err(SetAsideError::Full);
         };
@@ -286,14 +267,12 @@ impl DeadLetters {
         index.is_full = false;
         index.dropped += evicted.len() as u64;
         for id in evicted {
-            index.entries.remove(&id);
+            index.remove(id);
         }
-        index.entries.insert(message_id, IndexEntry::new(frame.len() as u64, record.map(|record| record.id)));
-        let DeadLetterIndex { entries, newest, .. } = &mut *index;
-        newest.retain(|id| entries.contains_key(&id));
+        index.insert(message_id, frame.len() as u64, record.map(|record| record.id));
         // A later message may have gone ahead of this one, to find out whether the endpoint works.
         if message_id > last_delivered {
-            newest.add(message_id, frame);
+            index.newest.add(message_id, frame);
         }
         Ok(())
     }
@@ -332,29 +311,9 @@ impl DeadLetters {
         Ok(rows.into_iter().map(to_letter).collect())
     }
 
-    /// The entries that must go to make space for a message: the oldest, but first those that history can give back.
-    /// `None` if those below the id `last_delivered` are not enough. An empty list takes a message of any size.
-    fn entries_to_evict(&self, message_id: u64, new_bytes: u64, last_delivered: u64) -> Option<Vec<u64>> {
-        let index = self.index.lock();
-        let others = index.entries.iter().filter(|(id, _)| **id != message_id);
-        let mut count = others.clone().count() + 1;
-        let mut bytes = others.clone().map(|(_, entry)| entry.bytes).sum::<u64>() + new_bytes;
-        let older = others.take_while(|(id, _)| **id < last_delivered);
-        let refillable = older.clone().filter(|(_, entry)| entry.is_refillable);
-        let mut candidates = refillable.chain(older.filter(|(_, entry)| !entry.is_refillable));
-        let mut evicted = Vec::new();
-        while count > 1 && (count > self.store.max_count || bytes > self.store.max_bytes) {
-            let (id, entry) = candidates.next()?;
-            count -= 1;
-            bytes -= entry.bytes;
-            evicted.push(*id);
-        }
-        Some(evicted)
-    }
-
     /// Returns up to `limit` entries, oldest first.
     pub async fn list(&self, offset: u64, limit: u32) -> Result<Vec<DeadLetter>, StoreError> {
-        let first = self.index.lock().entries.keys().nth(usize::try_from(offset).unwrap_or(usize::MAX)).copied();
+        let first = self.index.lock().id_at(usize::try_from(offset).unwrap_or(usize::MAX));
         match first {
             Some(first) => self.read_from(first, limit).await,
             None => Ok(Vec::new()),
@@ -415,7 +374,7 @@ impl DeadLetters {
             receiver.request_refill(&self.store.topics);
         }
         let mut index = self.index.lock();
-        let existed = index.entries.remove(&message_id).is_some();
+        let existed = index.remove(message_id);
         index.is_full &= !existed;
         Ok(existed)
     }
@@ -428,7 +387,7 @@ impl DeadLetters {
         statements.extend(self.receiver().map(|receiver| GapKind::Refused.delete_statement(receiver.id, 0..=u32::MAX)));
         self.store.writer.delete_rows(statements).await?;
         *overflow = Overflow::default();
-        Ok(std::mem::take(&mut *self.index.lock()).entries.len())
+        Ok(std::mem::take(&mut *self.index.lock()).count())
     }
 
     fn delete_statement(&self, message_id: u64) -> Statement {

@@ -8,6 +8,7 @@
 //! dropped entry.
 
 mod consumers;
+mod index;
 mod list;
 mod overflow;
 mod overtaking;

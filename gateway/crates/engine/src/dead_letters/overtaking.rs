@@ -8,9 +8,14 @@ use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
 
-/// The ids of the dead letters that are not overtaken, by the first line of their frames.
+/// The dead letters that are not overtaken.
 #[derive(Default)]
-pub(super) struct NewestLetters(HashMap<Bytes, BTreeSet<u64>>);
+pub(super) struct NewestLetters {
+    /// By the first line of their frames.
+    ids: HashMap<Bytes, BTreeSet<u64>>,
+    /// The key of each letter in `ids`.
+    origins: HashMap<u64, Bytes>,
+}
 
 /// `/TENANT/API/SOURCE`.
 fn origin(frame: &[u8]) -> &[u8] {
@@ -19,27 +24,34 @@ fn origin(frame: &[u8]) -> &[u8] {
 
 impl NewestLetters {
     pub(super) fn add(&mut self, message_id: u64, frame: &[u8]) {
-        self.0.entry(Bytes::copy_from_slice(origin(frame))).or_default().insert(message_id);
+        self.remove(message_id);
+        let origin = Bytes::copy_from_slice(origin(frame));
+        self.ids.entry(origin.clone()).or_default().insert(message_id);
+        self.origins.insert(message_id, origin);
     }
 
-    /// Forgets the letters that are no longer in the list.
-    pub(super) fn retain(&mut self, is_listed: impl Fn(u64) -> bool) {
-        self.0.retain(|_, ids| {
-            ids.retain(|id| is_listed(*id));
-            !ids.is_empty()
-        });
-    }
-
-    pub(super) fn record_acceptance(&mut self, message_id: u64, frame: &[u8]) {
-        if !self.0.is_empty()
-            && let Some(ids) = self.0.get_mut(origin(frame))
+    pub(super) fn remove(&mut self, message_id: u64) {
+        if let Some(origin) = self.origins.remove(&message_id)
+            && let Some(ids) = self.ids.get_mut(&origin)
         {
-            ids.retain(|id| *id > message_id);
+            ids.remove(&message_id);
+            if ids.is_empty() {
+                self.ids.remove(&origin);
+            }
         }
     }
 
-    pub(super) fn contains(&self, message_id: u64, frame: &[u8]) -> bool {
-        self.0.get(origin(frame)).is_some_and(|ids| ids.contains(&message_id))
+    pub(super) fn record_acceptance(&mut self, message_id: u64, frame: &[u8]) {
+        while !self.ids.is_empty()
+            && let Some(&oldest) = self.ids.get(origin(frame)).and_then(BTreeSet::first)
+            && oldest <= message_id
+        {
+            self.remove(oldest);
+        }
+    }
+
+    pub(super) fn contains(&self, message_id: u64) -> bool {
+        self.origins.contains_key(&message_id)
     }
 }
 
@@ -56,10 +68,10 @@ mod tests {
         letters.record_acceptance(1, frame);
         letters.record_acceptance(6, b"/edge/measurements/10\nCREATE\n\n{}");
         letters.record_acceptance(7, b"/edge/alarms/1\nCREATE\n\n{}");
-        assert!(letters.contains(2, frame) && letters.contains(5, frame));
+        assert!(letters.contains(2) && letters.contains(5));
         letters.record_acceptance(3, b"/edge/measurements/1\nCREATE\nlate:true\n\n{}");
-        assert!(!letters.contains(2, frame) && letters.contains(5, frame));
-        letters.retain(|id| id != 5);
-        assert!(letters.0.is_empty());
+        assert!(!letters.contains(2) && letters.contains(5));
+        letters.remove(5);
+        assert!(letters.ids.is_empty() && letters.origins.is_empty());
     }
 }

@@ -131,7 +131,7 @@ impl Output {
 
     /// Sends a dead letter again, even if the consumer is paused.
     pub async fn retry(&self, message_id: u64, stored: &Bytes) -> Result<(), ClientFailure> {
-        self.send_now(message_id, stored, self.dead_letters.is_overtaken(message_id, stored)).await?;
+        self.send_now(message_id, stored, self.dead_letters.is_overtaken(message_id)).await?;
         self.dead_letters.record_overtaking(message_id, stored);
         Ok(())
     }
