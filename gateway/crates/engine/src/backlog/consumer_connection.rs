@@ -12,7 +12,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tidegate_base::telemetry::counters;
 use tidegate_store::StoreError;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::BodyCache;
@@ -24,7 +24,7 @@ use super::topic_entry::position;
 use super::topic_log::{TopicLog, count_lost, needed_below};
 use super::topic_registry::TopicRegistry;
 use crate::backlog::topic_key::TopicKey;
-use crate::consumer::{AckOutcome, ConsumerGroup, ConsumerKind, GroupLimits, JoinError, MemberId, MessageOrigin};
+use crate::consumer::{AckOutcome, ConsumerGroup, ConsumerKind, GroupLimits, JoinError, MemberId};
 use crate::losses::{Loss, LossReason};
 
 /// Identifies the consumer that a client connects to.
@@ -52,15 +52,13 @@ pub struct ConsumerConnection {
     pub(super) topics: TopicRegistry,
     pub(super) newest_id: watch::Receiver<u64>,
     pub(super) group_changed: watch::Receiver<()>,
+    /// Replaces `newest_id` for a member of a shared consumer.
+    member_waker: Option<Arc<Notify>>,
     contested: watch::Receiver<()>,
     /// Whether the client gets suspects one at a time; see `redeliveries.rs`.
     isolates_suspects: bool,
     /// When the last claim could have returned more, even if nothing else changes.
     next_claim_at: Mutex<Option<tokio::time::Instant>>,
-}
-
-fn origin_of(topic: &Topic) -> MessageOrigin {
-    if topic.key.non_persistent { MessageOrigin::Other } else { MessageOrigin::Backlog }
 }
 
 impl ConsumerConnection {
@@ -84,7 +82,7 @@ impl ConsumerConnection {
                 group.disable_pipelining(stats.redeliveries.delayed());
             }
             for entry in needed_below(entries, cursor, bypass, cursor.hi) {
-                group.offer(entry.message_ref(origin_of(topic)));
+                group.offer(entry.message_ref(topic.message_origin()));
             }
             ConnectedGroup {
                 group,
@@ -96,6 +94,7 @@ impl ConsumerConnection {
                 pending_replayed: replayed.message_refs().collect(),
                 unsubscribed: CancellationToken::new(),
                 group_changed: watch::Sender::new(()),
+                member_wakers: BTreeMap::new(),
                 contested: watch::Sender::new(()),
                 silent_since: BTreeMap::new(),
             }
@@ -111,6 +110,8 @@ impl ConsumerConnection {
         Some(joined.map(|member| {
             stats.redeliveries.start_isolation();
             connected.group_changed.send_replace(());
+            let is_shared = request.kind == ConsumerKind::Shared;
+            let member_waker = is_shared.then(|| connected.member_wakers.entry(member).or_default().clone());
             Self {
                 topic: topic.clone(),
                 consumer: request.consumer.clone(),
@@ -120,6 +121,7 @@ impl ConsumerConnection {
                 topics: topics.clone(),
                 newest_id: topic.newest_id.subscribe(),
                 group_changed: connected.group_changed.subscribe(),
+                member_waker,
                 contested: connected.contested.subscribe(),
                 isolates_suspects: false,
                 next_claim_at: Mutex::new(None),
@@ -176,17 +178,8 @@ impl ConsumerConnection {
     pub(crate) fn claim(&self, mut max_messages: usize, max_bytes: usize) -> Vec<u64> {
         let mut log = self.topic.log();
         let TopicLog { entries, consumers, delivered, .. } = &mut *log;
-        let Some(ConsumerState { connected: Some(connected), cursor, stats, gaps, bypass, .. }) = self.state(consumers)
-        else {
-            return Vec::new();
-        };
-        let (entries, bypass) = (&*entries, &*bypass);
-        let origin = origin_of(&self.topic);
-        connected.group.read_successors(|slot, ids| {
-            let mut candidates = bypass.queued(entries, *ids.start(), ids.end() + 1);
-            let successor = candidates.find(|entry| entry.slot == slot && cursor.needs(entry.id, slot));
-            successor.map(|entry| entry.message_ref(origin))
-        });
+        let Some(consumer) = self.state(consumers) else { return Vec::new() };
+        let ConsumerState { connected: Some(connected), stats, .. } = &mut *consumer else { return Vec::new() };
         while let Some(id) = stats.redeliveries.pop_due() {
             connected.group.resume(id);
             connected.group_changed.send_replace(());
@@ -197,8 +190,13 @@ impl ConsumerConnection {
             max_messages = max_messages.min(is_idle.into());
         }
         *self.next_claim_at.lock() = stats.redeliveries.next_due().into_iter().chain(isolation_end).min();
-        let messages_from = |next| bypass.queued(entries, next, u64::MAX).map(move |entry| entry.message_ref(origin));
-        let mut claimed = connected.claim(self.member, max_messages, max_bytes, messages_from);
+        let claimed = consumer.read_topic(entries, self.topic.message_origin(), |group, messages| {
+            group.claim(self.member, max_messages, max_bytes, |_| messages)
+        });
+        let (Some(mut claimed), ConsumerState { connected: Some(connected), stats, gaps, .. }) = (claimed, consumer)
+        else {
+            return Vec::new();
+        };
         if is_idle && !claimed.is_empty() {
             connected.silent_since.insert(self.member, tokio::time::Instant::now());
         }
@@ -424,7 +422,7 @@ impl ConsumerConnection {
                 }
             }
         });
-        if group_changed {
+        if group_changed && self.member_waker.is_none() {
             connected.group_changed.send_replace(());
         }
         if !ids.is_empty() {
@@ -434,6 +432,10 @@ impl ConsumerConnection {
             for id in &ids {
                 consumer.replayed.remove(*id);
             }
+        }
+        let TopicLog { entries, consumers, .. } = &mut *log;
+        if group_changed && let Some(consumer) = consumers.get_mut(&self.consumer) {
+            consumer.serve_idle_members(entries, self.topic.message_origin());
         }
         ids
     }
@@ -445,8 +447,17 @@ impl ConsumerConnection {
             tokio::time::sleep_until((*next_claim_at)?).await;
             next_claim_at.take()
         };
+        let has_new_messages = async {
+            match &self.member_waker {
+                Some(waker) => {
+                    waker.notified().await;
+                    true
+                }
+                None => self.newest_id.changed().await.is_ok(),
+            }
+        };
         tokio::select! {
-            changed = self.newest_id.changed() => changed.is_ok(),
+            is_open = has_new_messages => is_open,
             changed = self.group_changed.changed() => changed.is_ok(),
             Some(_) = claim_is_due => true,
         }
@@ -484,6 +495,7 @@ impl Drop for ConsumerConnection {
         let Some(consumer) = consumers.get_mut(&self.consumer) else { return };
         let Some(connected) = &mut consumer.connected else { return };
         connected.silent_since.remove(&self.member);
+        connected.member_wakers.remove(&self.member);
         consumer.stats.redeliveries.start_isolation();
         consumer.stats.redeliveries.record_returned(connected.group.leave(self.member));
         let is_queued =

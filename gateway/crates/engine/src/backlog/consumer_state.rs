@@ -1,20 +1,22 @@
 //! The in-memory state of a consumer: its cursor, gaps, counters and connections.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tidegate_base::fast_hash::FastHashMap;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::bypass::Bypass;
 use super::dropped_deliveries::DroppedDeliveries;
 use super::gap_messages::{self, Gaps};
+use super::paged_list::PagedList;
 use super::redeliveries::{Redeliveries, ResentMessage};
 use super::replayed_messages::ReplayedMessages;
 use super::topic_entry::{TopicEntry, Volume};
 use crate::backlog::rate_meter::RateMeter;
-use crate::consumer::{ConsumerGroup, Cursor, MemberId, MessageRef};
+use crate::consumer::{ConsumerGroup, ConsumerKind, Cursor, MemberId, MessageOrigin, MessageRef};
 
 /// How soon the readers of a topic need a new message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -74,8 +76,10 @@ pub(super) struct ConnectedGroup {
     /// See [`super::ConsumerConnection::take_deferred_since`].
     pub(super) deferred_since: Option<Instant>,
     pub(super) unsubscribed: CancellationToken,
-    /// Wakes the members when a change by one of them may let another claim messages.
+    /// Wakes all members after a change that may let any of them claim messages.
     pub(super) group_changed: watch::Sender<()>,
+    /// Wakes one member of a shared consumer that has got a message. Such members do not watch the topic.
+    pub(super) member_wakers: BTreeMap<MemberId, Arc<Notify>>,
     /// Notifies the members when a client is refused because of them.
     pub(super) contested: watch::Sender<()>,
     /// Since when each member has owed an answer. An entry counts only while its member has messages in flight.
@@ -90,18 +94,17 @@ pub(super) struct ConnectedGroup {
 }
 
 impl ConnectedGroup {
-    /// Calls [`ConsumerGroup::claim`] with the pending gaps and replayed messages merged into the topic's messages.
-    pub(super) fn claim<I>(
+    /// Lets the group read the topic's messages, merged with the pending gaps and replayed messages. Wakes the members
+    /// that have got some.
+    fn read<I, T>(
         &mut self,
-        member: MemberId,
-        max_messages: usize,
-        max_bytes: usize,
         messages_from: impl FnOnce(u64) -> I,
-    ) -> Vec<u64>
+        read: impl FnOnce(&mut ConsumerGroup, &mut dyn Iterator<Item = MessageRef>) -> T,
+    ) -> T
     where
         I: Iterator<Item = MessageRef>,
     {
-        let Self { group, pending_gaps, pending_replayed, .. } = self;
+        let Self { group, pending_gaps, pending_replayed, member_wakers, .. } = self;
         // These gaps are older than the cursor, or the group has skipped past them because later messages expired.
         while let Some(&id) = pending_gaps.first().filter(|id| **id < group.next_id()) {
             pending_gaps.remove(&id);
@@ -110,13 +113,20 @@ impl ConnectedGroup {
         while let Some(message) = pending_replayed.pop_front_if(|message| message.id < group.next_id()) {
             group.offer(message);
         }
-        let gaps = pending_gaps.iter().copied().map(gap_messages::message_ref);
-        let own_messages = merge_by_id(gaps, pending_replayed.iter().copied());
-        let merged = merge_by_id(own_messages, messages_from(group.next_id()));
-        let claimed = group.claim(member, max_messages, max_bytes, |_| merged);
+        let result = {
+            let gaps = pending_gaps.iter().copied().map(gap_messages::message_ref);
+            let own_messages = merge_by_id(gaps, pending_replayed.iter().copied());
+            let mut merged = merge_by_id(own_messages, messages_from(group.next_id()));
+            read(group, &mut merged)
+        };
         pending_gaps.retain(|id| *id >= group.next_id());
         pending_replayed.drain(..pending_replayed.partition_point(|message| message.id < group.next_id()));
-        claimed
+        while let Some(member) = group.pop_woken() {
+            if let Some(waker) = member_wakers.get(&member) {
+                waker.notify_one();
+            }
+        }
+        result
     }
 
     /// Withdraws a gap, unless it has been delivered to a connection. Returns true on success.
@@ -168,6 +178,32 @@ impl ConsumerState {
     /// Whether a message is in this consumer's backlog.
     pub(super) fn needs(&self, entry: &TopicEntry) -> bool {
         !self.parked && self.cursor.needs(entry.id, entry.slot) && !self.bypass.skips(entry)
+    }
+
+    /// Gives a connected group access to its unread messages, which have this `origin` in the topic's `entries`.
+    pub(super) fn read_topic<T>(
+        &mut self,
+        entries: &PagedList<TopicEntry>,
+        origin: MessageOrigin,
+        read: impl FnOnce(&mut ConsumerGroup, &mut dyn Iterator<Item = MessageRef>) -> T,
+    ) -> Option<T> {
+        let connected = self.connected.as_mut()?;
+        let cursor = &self.cursor;
+        let bypass = &self.bypass;
+        connected.group.read_successors(|slot, ids| {
+            let mut candidates = bypass.queued(entries, *ids.start(), ids.end() + 1);
+            let successor = candidates.find(|entry| entry.slot == slot && cursor.needs(entry.id, slot));
+            successor.map(|entry| entry.message_ref(origin))
+        });
+        let messages_from = |next| bypass.queued(entries, next, u64::MAX).map(move |entry| entry.message_ref(origin));
+        Some(connected.read(messages_from, read))
+    }
+
+    /// Wakes those idle members of a shared consumer that can claim a message now.
+    pub(super) fn serve_idle_members(&mut self, entries: &PagedList<TopicEntry>, origin: MessageOrigin) {
+        if self.group().is_some_and(|group| group.kind() == ConsumerKind::Shared) {
+            self.read_topic(entries, origin, |group, messages| group.read_for_idle(messages));
+        }
     }
 
     /// Lets the group read on after messages have moved into a gap, or have failed to.

@@ -18,7 +18,7 @@ use super::topic_log::{TopicLog, count_lost};
 use super::topic_settings::{OnFull, TopicPolicy};
 use crate::backlog::rate_meter::RateMeter;
 use crate::backlog::topic_key::TopicKey;
-use crate::consumer::Slot;
+use crate::consumer::{MessageOrigin, Slot};
 
 /// A stream of messages with its consumers.
 pub struct Topic {
@@ -75,6 +75,15 @@ impl Topic {
 
     pub(super) fn notify_consumers(&self, newest_id: u64) {
         self.newest_id.send_replace(newest_id);
+        let mut log = self.log();
+        let TopicLog { entries, consumers, .. } = &mut *log;
+        for consumer in consumers.values_mut() {
+            consumer.serve_idle_members(entries, self.message_origin());
+        }
+    }
+
+    pub(super) fn message_origin(&self) -> MessageOrigin {
+        if self.key.non_persistent { MessageOrigin::Other } else { MessageOrigin::Backlog }
     }
 
     /// Appends a message to a non-persistent topic, and drops the oldest messages that exceed the quota.

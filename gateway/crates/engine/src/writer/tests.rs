@@ -141,6 +141,39 @@ async fn one_failing_change_does_not_fail_its_batch() {
 }
 
 #[tokio::test]
+async fn a_shared_consumer_wakes_only_the_client_that_gets_the_message() {
+    use futures_util::FutureExt as _;
+
+    let dir = tempfile::tempdir().unwrap();
+    let fixture = TestWriter::open(dir.path()).await;
+    let topic = key("a");
+    let mut clients = Vec::new();
+    for member in ["one", "two"] {
+        let request = AttachRequest {
+            topic: topic.clone(),
+            consumer: "c".into(),
+            kind: ConsumerKind::Shared,
+            member: member.into(),
+            is_pipelined: false,
+        };
+        clients.push(fixture.writer.attach(request).await.unwrap());
+    }
+    let mut woken = || Vec::from_iter(clients.iter_mut().map(|client| client.changed().now_or_never().is_some()));
+    assert_eq!(woken(), [true, false], "the first client learns of the second");
+    fixture.writer.commit(change_with(vec![message(&topic, 10), message(&topic, 10)])).await.unwrap();
+    let after_commit = woken();
+    assert_ne!(after_commit[0], after_commit[1]);
+
+    let owner = &clients[usize::from(after_commit[1])];
+    let first = owner.claim(10, 1000);
+    assert_eq!(owner.acknowledge_all(first).len(), 1);
+    let after_ack = Vec::from_iter(clients.iter_mut().map(|client| client.changed().now_or_never().is_some()));
+    assert_eq!(after_ack, after_commit, "the source's next message");
+    drop(clients);
+    fixture.close().await;
+}
+
+#[tokio::test]
 async fn a_chain_ends_at_its_first_failure() {
     let dir = tempfile::tempdir().unwrap();
     let fixture = TestWriter::open(dir.path()).await;

@@ -2,6 +2,9 @@
 //!
 //! The window is per connection, so a client that stops acknowledging does not stall the other clients of a shared
 //! consumer.
+//!
+//! If every member of a shared consumer looked for itself, each message would cost a claim by all of them. So the group
+//! reads ahead for its idle members, and only those that have got a message are woken.
 
 mod slot_queues;
 #[cfg(test)]
@@ -113,6 +116,10 @@ pub(crate) struct ConsumerGroup {
     /// left unread by `slot_queues`.
     next_id: u64,
     members: BTreeMap<MemberId, Member>,
+    /// The members that had nothing left to claim, and have got no message since.
+    idle: BTreeSet<MemberId>,
+    /// The members that have ceased to be idle since [`ConsumerGroup::pop_woken`].
+    woken: BTreeSet<MemberId>,
     last_member_id: MemberId,
     peak_members: usize,
     open: IdMap<OpenMessage>,
@@ -176,6 +183,8 @@ impl ConsumerGroup {
             max_open: MAX_OPEN_MESSAGES,
             next_id,
             members: BTreeMap::new(),
+            idle: BTreeSet::new(),
+            woken: BTreeSet::new(),
             last_member_id: 0,
             peak_members: 0,
             open: IdMap::new(),
@@ -283,6 +292,7 @@ impl ConsumerGroup {
         let member =
             Member { name: name.into(), hash: hash(name), ready: IdMap::new(), in_flight: 0, declined_len: u32::MAX };
         self.members.insert(self.last_member_id, member);
+        self.idle.insert(self.last_member_id);
         self.peak_members = self.peak_members.max(self.members.len());
         self.rebalance();
         Ok(self.last_member_id)
@@ -293,6 +303,7 @@ impl ConsumerGroup {
     pub(crate) fn leave(&mut self, member: MemberId) -> Vec<u64> {
         let returned = self.in_flight_at(member);
         self.members.remove(&member);
+        self.idle.remove(&member);
         for (_, open) in self.open.iter_mut().filter(|(_, open)| open.delivered_to == Some(member)) {
             open.delivered_to = None;
         }
@@ -359,7 +370,27 @@ impl ConsumerGroup {
             }
             claimed.push(id);
         }
+        if self.kind == ConsumerKind::Shared && (ready.first().is_none() || self.withheld_from.is_some()) {
+            self.idle.insert(member);
+        }
+        self.woken.remove(&member);
         claimed
+    }
+
+    /// Reads new messages until no member is idle, or too many are open.
+    pub(crate) fn read_for_idle(&mut self, mut messages: impl Iterator<Item = MessageRef>) {
+        while self.open.len() < self.max_open
+            && !self.idle.is_empty()
+            && let Some(message) = messages.next()
+        {
+            self.next_id = message.id + 1;
+            self.offer(message);
+        }
+    }
+
+    /// Returns a member that was idle, and now has a message to claim.
+    pub(crate) fn pop_woken(&mut self) -> Option<MemberId> {
+        self.woken.pop_first()
     }
 
     /// Reads new messages until `member` has `max_messages` ready, or too many are open.
@@ -587,11 +618,14 @@ impl ConsumerGroup {
         }
         // Without members, the message waits for the first one to join.
         let Some(owner) = self.owner(slot) else { return };
-        match self.in_flight_slots.get_mut(&slot) {
-            Some(slot_state) if slot_state.member != owner => &mut slot_state.waiting,
-            _ => &mut self.members.get_mut(&owner).expect("invariant: owners are members").ready,
+        if let Some(slot_state) = self.in_flight_slots.get_mut(&slot).filter(|slot_state| slot_state.member != owner) {
+            slot_state.waiting.insert(id, ());
+            return;
         }
-        .insert(id, ());
+        self.members.get_mut(&owner).expect("invariant: owners are members").ready.insert(id, ());
+        if self.idle.remove(&owner) {
+            self.woken.insert(owner);
+        }
     }
 
     fn owner(&mut self, slot: Slot) -> Option<MemberId> {

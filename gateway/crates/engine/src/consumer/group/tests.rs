@@ -54,6 +54,37 @@ fn full_window_blocks_until_an_ack() {
 }
 
 #[test]
+fn a_message_wakes_at_most_one_of_a_hundred_members() {
+    let topic = Vec::from_iter((1..=2_000).map(|id: u64| MessageRef { id, slot: (id % 400) as u16, ..MESSAGE }));
+    for is_pipelined in [true, false] {
+        let mut group = ConsumerGroup::new(ConsumerKind::Shared, GroupLimits { window: 4, max_members: 100 }, 1);
+        // Every acknowledgement then makes space for another message.
+        group.max_open = 50;
+        if !is_pipelined {
+            group.disable_pipelining(std::iter::empty());
+        }
+        for number in 0..100 {
+            group.join(ConsumerKind::Shared, &number.to_string()).unwrap();
+        }
+        let unread = |next: u64| topic[next as usize - 1..].iter().copied();
+        let mut wakeups = 0;
+        let mut delivered = 0;
+        group.read_for_idle(unread(1));
+        while let Some(member) = group.pop_woken() {
+            wakeups += 1;
+            while let [id] = group.claim(member, 1, 1000, unread)[..] {
+                delivered += 1;
+                group.acknowledge(member, id);
+                read_successors(&mut group, &topic);
+                group.read_for_idle(unread(group.next_id()));
+            }
+        }
+        assert_eq!(delivered, topic.len());
+        assert!(wakeups <= delivered, "{wakeups}");
+    }
+}
+
+#[test]
 fn holes_come_first_and_claims_are_bounded() {
     let topic = topic(&["1"; 9]);
     let limits = GroupLimits { window: 9, ..LIMITS };
@@ -267,6 +298,7 @@ impl Simulation {
         if claimed.is_empty() {
             self.woken.remove(&member);
         }
+        self.woken.extend(std::iter::from_fn(|| self.group.pop_woken()));
         for id in &claimed {
             let slot = self.topic.iter().find(|message| message.id == *id).unwrap().slot;
             prop_assert!(!self.acknowledged.contains(id), "an acknowledged message was redelivered");
@@ -295,7 +327,7 @@ impl Simulation {
         self.woken.insert(member);
         match self.group.acknowledge(member, id) {
             AckOutcome::Unknown => prop_assert!(false, "the message was in flight at the member"),
-            AckOutcome::Done { wake_others: true } => self.wake(),
+            AckOutcome::Done { wake_others: true } => self.serve_idle(),
             AckOutcome::Done { wake_others: false } => {}
         }
         prop_assert_eq!(self.group.acknowledge(member, id), AckOutcome::Unknown);
@@ -303,6 +335,12 @@ impl Simulation {
         prop_assert!(!self.is_pipelined || self.cursor.holes.len() <= MAX_OPEN, "too many holes");
         self.acknowledged.insert(id);
         Ok(())
+    }
+
+    fn serve_idle(&mut self) {
+        read_successors(&mut self.group, &self.topic);
+        self.group.read_for_idle(list_from(&self.topic)(self.group.next_id()));
+        self.woken.extend(std::iter::from_fn(|| self.group.pop_woken()));
     }
 
     fn wake(&mut self) {
@@ -314,7 +352,7 @@ impl Simulation {
             GroupStep::Append(source) => {
                 let id = self.topic.last().map_or(1, |message| message.id) + u64::from(source) + 1;
                 self.topic.push(MessageRef { id, slot: u16::from(source), ..MESSAGE });
-                self.wake();
+                self.serve_idle();
             }
             GroupStep::Join(name) => match self.group.join(ConsumerKind::Shared, &format!("member{name}")) {
                 Ok(member) => {
