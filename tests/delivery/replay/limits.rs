@@ -1,12 +1,12 @@
 //! Who may replay, how many replays may run, and what a stalled one holds.
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::{CONSUMER_REPLAY, start_replay, store_levels, stream_path};
+use super::{CONSUMER_REPLAY, level, start_replay, store_levels, stream_path, wait_for_state};
 use crate::delivery::named_subscriptions::{assert_fails, succeed};
-use crate::delivery::plain_consumers::named_device;
+use crate::delivery::plain_consumers::{connect, named_device, reply};
 use crate::harness::{ADMIN_AUTH_HEADER, Gateway, PASSWORD, eventually};
 use crate::storage::history::{days_ago, post_all, reading};
 
@@ -61,6 +61,70 @@ async fn running_replays_are_limited_and_end_with_their_consumer() {
     gateway.post(&path(4), &json!({"from": "7d"})).await.expect_error(429, "at most 4 running replays");
     succeed(&gateway, "consumer delete c0 --queue hot");
     start_replay(&gateway, &path(4)).await;
+}
+
+/// Gives a tenant two readings, the subscription `hot`, and `consumers` offline consumers. Returns its
+/// administrator.
+async fn tenant_with_history(gateway: &Gateway, tenant: &str, consumers: u32) -> String {
+    let admin = gateway.tenant(tenant).await;
+    let post = async |path: &str, body: Value, status: u16| {
+        gateway.post(path, &body).user(&admin, PASSWORD).await.expect(status).json()
+    };
+    let device = post("/inventory/managedObjects", json!({"name": "pump"}), 201).await["id"].take();
+    for day in [3, 2] {
+        post("/measurement/measurements", reading(device.as_str().unwrap(), "level", days_ago(day), 1.0), 201).await;
+    }
+    let subscription = json!({"context": "mo", "subscription": "hot", "source": {"id": device}});
+    post("/notification2/subscriptions", subscription, 201).await;
+    for number in 0..consumers {
+        let request = json!({"subscription": "hot", "subscriber": format!("c{number}")});
+        let token = post("/notification2/token", request, 200).await;
+        gateway.consumer_with_token(token["token"].as_str().unwrap()).await.unwrap().close().await;
+    }
+    admin
+}
+
+#[tokio::test]
+async fn waiting_replays_of_other_tenants_give_way_and_continue_later() {
+    let gateway = Gateway::start().await;
+    let path = |number: u32| CONSUMER_REPLAY.replace("/me/", &format!("/c{number}/"));
+    let start =
+        async |admin: &str, number| gateway.post(&path(number), &json!({"from": "7d"})).user(admin, PASSWORD).await;
+    let north = tenant_with_history(&gateway, "north", 4).await;
+    let south = tenant_with_history(&gateway, "south", 3).await;
+    let waiting = [(&north, 0), (&north, 1), (&north, 2), (&north, 3), (&south, 0), (&south, 1)];
+    for (admin, number) in waiting {
+        start(admin, number).await.expect(200);
+    }
+    start(&south, 2).await.expect_error(429, "a tenant that has one gets no more");
+
+    store_levels(&gateway, &named_device(&gateway, "pump").await, 3).await;
+    succeed(&gateway, "subscription create hot");
+    let mut client = connect(&gateway, "hot", "").await;
+    start_replay(&gateway, CONSUMER_REPLAY).await;
+    for expected in 1..=3 {
+        let message = client.next_json().await.unwrap();
+        assert_eq!(level(&message), f64::from(expected));
+        reply(&mut client, "ack", &message).await;
+    }
+    wait_for_state(&gateway, CONSUMER_REPLAY, "finished").await;
+
+    for (admin, number) in waiting {
+        let request = json!({"subscription": "hot", "subscriber": format!("c{number}")});
+        let token = gateway.post("/notification2/token", &request).user(admin, PASSWORD).await.expect(200).json();
+        let query = format!("{}&format=json", token["token"].as_str().unwrap());
+        let mut client = gateway.consumer_with_token(&query).await.unwrap();
+        for _ in 0..2 {
+            let message = client.next_json().await.unwrap();
+            reply(&mut client, "ack", &message).await;
+        }
+        let status = eventually("the replay has finished", async || {
+            let status = gateway.get(&path(number)).user(admin, PASSWORD).await.json()["replay"].take();
+            (status["state"] == "finished").then_some(status)
+        })
+        .await;
+        assert_eq!(status["sent"], 2);
+    }
 }
 
 #[tokio::test]

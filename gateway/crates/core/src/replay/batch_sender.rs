@@ -46,7 +46,7 @@ pub(super) struct BatchSender {
 pub(super) enum Interruption {
     /// The gateway is stopping, or the replay or its receiver has been deleted.
     Ended,
-    /// A refill gives way, and continues later from what it has stored.
+    /// The work gives way, and continues later from what it has stored.
     Suspended,
     Failed(String),
 }

@@ -14,6 +14,7 @@ use super::plan::ReplaySpec;
 use super::progress::{Outcome, Progress, ReplayPhase, ReplayStatus};
 use super::steps::{Replay, StepLimits};
 use super::stored;
+use super::work_permits::{WorkOwner, WorkPermit, WorkPermits};
 use crate::App;
 
 /// The latest replay that a person has started for one receiver.
@@ -34,8 +35,12 @@ struct DeliveryState {
     acknowledged: u64,
 }
 
-pub(super) fn find_output(app: &App, receiver: &ReplayReceiver) -> Option<Arc<Output>> {
+fn find_output(app: &App, receiver: &ReplayReceiver) -> Option<Arc<Output>> {
     app.outputs.of_consumer(receiver.topic(), &receiver.name)
+}
+
+pub(super) fn is_site_link(app: &App, receiver: &ReplayReceiver) -> bool {
+    find_output(app, receiver).is_some_and(|output| output.settings().target.is_site_link())
 }
 
 /// Why a receiver must not get a replay, if it must not.
@@ -100,9 +105,9 @@ impl ReplayDelivery {
         self.state.lock().progress.clone()
     }
 
-    pub(super) async fn run(self: Arc<Self>, app: Arc<App>) {
+    pub(super) async fn run(self: Arc<Self>, app: Arc<App>, permits: Arc<WorkPermits>) {
         let _ended = self.ended.clone().drop_guard();
-        let error = match self.deliver(&app).await {
+        let error = match self.deliver(&app, &permits).await {
             Ok(()) => None,
             Err(Interruption::Failed(error)) => Some(error),
             Err(_) if app.stopping.is_cancelled() => return self.sender.save_before_stop(&app).await,
@@ -111,18 +116,23 @@ impl ReplayDelivery {
         let _ = self.finish(&app, error).await;
     }
 
-    async fn deliver(&self, app: &Arc<App>) -> Result<(), Interruption> {
-        self.wait_for_receiver(app, Awaited::UnblockedMessages).await?;
-        if self.progress().outcome.is_none() {
-            self.send_results(app).await?;
+    async fn deliver(&self, app: &Arc<App>, permits: &WorkPermits) -> Result<(), Interruption> {
+        let mut pace = Pace::new();
+        while self.progress().outcome.is_none() {
+            self.wait_for_receiver(app, Awaited::UnblockedMessages, None).await?;
+            let owner = WorkOwner::Tenant(self.receiver().topic().tenant.clone());
+            let permit = self.sender.unless_ended(app, permits.acquire(owner)).await?;
+            match self.send_results(app, &mut pace, permit).await {
+                Ok(()) | Err(Interruption::Suspended) => {}
+                Err(other) => return Err(other),
+            }
         }
-        self.wait_for_receiver(app, Awaited::AllMessages).await
+        self.wait_for_receiver(app, Awaited::AllMessages, None).await
     }
 
-    async fn send_results(&self, app: &Arc<App>) -> Result<(), Interruption> {
-        let mut pace = Pace::new();
+    async fn send_results(&self, app: &Arc<App>, pace: &mut Pace, permit: WorkPermit) -> Result<(), Interruption> {
         let limits = |pace: &Pace| StepLimits { messages: pace.batch_messages(), bytes: MAX_BATCH_BYTES };
-        let mut next_step = Some(self.open(app).await?.step(limits(&pace)));
+        let mut next_step = Some(self.open(app).await?.step(limits(pace)));
         while let Some(step) = next_step.take() {
             let (mut replay, messages) = self.sender.finish_work(app, step).await?;
             let messages = match messages {
@@ -130,19 +140,19 @@ impl ReplayDelivery {
                 Err(error) => {
                     self.sender.wait_after(app, &error).await?;
                     self.check_receiver(app)?;
-                    next_step = Some(replay.step(limits(&pace)));
+                    next_step = Some(replay.step(limits(pace)));
                     continue;
                 }
             };
             let progress = replay.progress.clone();
             let mut statements = replay.evaluator.save_state();
             statements.push(stored::update_progress(self.receiver(), &progress));
-            next_step = progress.outcome.is_none().then(|| replay.step(limits(&pace)));
+            next_step = progress.outcome.is_none().then(|| replay.step(limits(pace)));
             let count = messages.len();
             let commit_time = self.sender.send(app, messages, statements.into()).await?;
             self.state.lock().progress = progress;
             let offered_at = Instant::now();
-            self.wait_for_receiver(app, Awaited::UnblockedMessages).await?;
+            self.wait_for_receiver(app, Awaited::UnblockedMessages, Some(&permit)).await?;
             if count > 0 {
                 pace.record(count, commit_time, offered_at.elapsed());
             }
@@ -159,8 +169,17 @@ impl ReplayDelivery {
         Ok(replay)
     }
 
-    async fn wait_for_receiver(&self, app: &App, awaited: Awaited) -> Result<(), Interruption> {
-        self.sender.wait_for_receiver(app, awaited, || self.check_receiver(app)).await?;
+    async fn wait_for_receiver(
+        &self,
+        app: &App,
+        awaited: Awaited,
+        permit: Option<&WorkPermit>,
+    ) -> Result<(), Interruption> {
+        let check = || {
+            self.check_receiver(app)?;
+            if permit.is_some_and(WorkPermit::must_give_way) { Err(Interruption::Suspended) } else { Ok(()) }
+        };
+        self.sender.wait_for_receiver(app, awaited, check).await?;
         let pending = self.receiver().pending_count() as u64;
         let mut state = self.state.lock();
         state.acknowledged = state.progress.results.saturating_sub(pending);

@@ -30,6 +30,7 @@ mod registry;
 mod round;
 mod steps;
 mod stored;
+mod work_permits;
 
 pub use self::background::run_at_low_priority;
 pub use self::held_gaps::restore_held_messages;

@@ -5,11 +5,10 @@
 //! of a full queue follow each other until one ends without a new message having arrived, and the plugins keep their
 //! state from one to the next.
 //!
-//! The limits on a person's replays do not apply. Instead, only a few refills work at a time, and they take turns.
+//! The limits on a person's replays do not apply. Refills have permits of their own; see `work_permits.rs`.
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tidegate_base::process::supervisor::supervised;
@@ -20,18 +19,18 @@ use tidegate_engine::backlog::{
 use tidegate_engine::losses::{Loss, LossReason};
 use tidegate_engine::pipeline::ReplayPurpose;
 use tidegate_server::http::caller::Caller;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::batch_sender::{Awaited, BatchChanges, BatchSender, Interruption, MAX_BATCH_BYTES};
-use super::delivery::{find_output, refusal};
+use super::delivery::{is_site_link, refusal};
 use super::pace::Pace;
 use super::plan::{ReplaySpec, ReplaySubject};
 use super::progress::{Outcome, Progress, RefillProgress};
 use super::round::{ARRIVAL_MARGIN_MS, Round, RoundStart};
 use super::steps::{Replay, StepLimits};
 use super::stored;
+use super::work_permits::{WorkOwner, WorkPermit, WorkPermits};
 use crate::App;
 use crate::alarms::mirroring::{open_alarms, to_message};
 use crate::api::Api;
@@ -39,8 +38,6 @@ use crate::error::ApiError;
 
 /// Limit on the refills that keep a page of history and their plugins in memory.
 const MAX_WORKING: usize = 4;
-/// After this time, a working refill gives way to one that waits.
-const TIME_SLICE: Duration = Duration::from_secs(3);
 /// How often to look whether a receiver has read the messages before its gap.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -59,12 +56,6 @@ const MAX_WARM_UP_RECORDS: u64 = 50_000;
 /// Limit on the requested parts of one round, each of which can have hundreds of ranges.
 const MAX_REQUESTED_PARTS: u32 = 16;
 
-/// Lets the refills take turns.
-struct WorkPermits {
-    permits: Arc<Semaphore>,
-    waiting: AtomicUsize,
-}
-
 /// The refill's row in the table `replay`.
 struct StoredRefill {
     id: u64,
@@ -78,8 +69,7 @@ struct Refill {
     base_url: String,
     sender: BatchSender,
     work_permits: Arc<WorkPermits>,
-    /// With the time at which it was granted.
-    permit: Option<(OwnedSemaphorePermit, Instant)>,
+    permit: Option<WorkPermit>,
     stored: Option<StoredRefill>,
     /// The plugins between two rounds, in the state that is stored.
     idle_replay: Option<Box<Replay>>,
@@ -92,8 +82,7 @@ struct Refill {
 /// Runs a refill for each connected receiver that has a gap, until the gateway stops. `base_url` starts the links in the
 /// bodies.
 pub async fn run_refills(app: Arc<App>, base_url: String) {
-    let permits = Arc::new(Semaphore::new(MAX_WORKING));
-    let work_permits = Arc::new(WorkPermits { permits, waiting: AtomicUsize::new(0) });
+    let work_permits = Arc::new(WorkPermits::new(MAX_WORKING));
     let mut running = HashSet::new();
     let mut tasks = JoinSet::new();
     while !app.stopping.is_cancelled() {
@@ -204,9 +193,7 @@ impl Refill {
     }
 
     fn check(&self) -> Result<(), Interruption> {
-        let must_give_way = self.permit.as_ref().is_some_and(|(_, granted_at)| {
-            granted_at.elapsed() >= TIME_SLICE && self.work_permits.waiting.load(Ordering::Relaxed) > 0
-        });
+        let must_give_way = self.permit.as_ref().is_some_and(WorkPermit::must_give_way);
         if must_give_way || !self.receiver().is_connected() { Err(Interruption::Suspended) } else { Ok(()) }
     }
 
@@ -295,11 +282,10 @@ impl Refill {
 
     async fn acquire_permit(&mut self) -> Result<(), Interruption> {
         if self.permit.is_none() {
-            let WorkPermits { permits, waiting } = &*self.work_permits;
-            waiting.fetch_add(1, Ordering::Relaxed);
-            let permit = self.sender.unless_ended(&self.app, permits.clone().acquire_owned()).await;
-            waiting.fetch_sub(1, Ordering::Relaxed);
-            self.permit = Some((permit?.expect("invariant: the semaphore is never closed"), Instant::now()));
+            let tenant = &self.receiver().topic().tenant;
+            let is_link = is_site_link(&self.app, self.receiver());
+            let owner = if is_link { WorkOwner::SiteLinks } else { WorkOwner::Tenant(tenant.clone()) };
+            self.permit = Some(self.sender.unless_ended(&self.app, self.work_permits.acquire(owner)).await?);
         }
         Ok(())
     }
@@ -488,7 +474,7 @@ impl Refill {
     /// Sends the open alarms whose messages the queue may have dropped. A link compares its alarms by itself.
     async fn resend_open_alarms(&mut self) -> Result<(), Interruption> {
         let app = self.app.clone();
-        if find_output(&app, self.receiver()).is_some_and(|output| output.settings().target.is_site_link()) {
+        if is_site_link(&app, self.receiver()) {
             return Ok(());
         }
         let Some((dropped, _)) = GapKind::Dropped.load(&app.store, self.receiver().id, 0..=0, 1).await? else {

@@ -10,24 +10,33 @@ use tidegate_base::process::supervisor::supervised;
 use tidegate_engine::backlog::{GapKind, ReplayKind, ReplayReceiver};
 use tidegate_server::http::problem::{Problem, ProblemKind};
 
-use super::delivery::{ReplayDelivery, find_output, refusal};
+use super::delivery::{ReplayDelivery, is_site_link, refusal};
 use super::plan::{ReplaySpec, ReplaySubject};
 use super::progress::{Outcome, Progress, ReplayStatus};
 use super::stored::{self, StoredReplay};
+use super::work_permits::WorkPermits;
 use crate::App;
 use crate::error::ApiError;
 
-/// Limits on running replays, each of which keeps a page of history and its plugins in memory.
 const MAX_PER_TENANT: usize = 4;
-const MAX_IN_TOTAL: usize = 6;
+/// Limit on the replays that keep a page of history and their plugins in memory. A tenant's first replay may start beyond
+/// it, so that the forgotten ones of other tenants cannot lock it out. The replays then share the permits.
+const MAX_WORKING: usize = 6;
 
 /// The latest replay of each receiver that has had one.
-#[derive(Default)]
 pub struct Replays {
     /// By the id of the receiver.
     deliveries: Mutex<BTreeMap<u64, Arc<ReplayDelivery>>>,
     /// Held while a replay is started or deleted.
     change_lock: tokio::sync::Mutex<()>,
+    work_permits: Arc<WorkPermits>,
+}
+
+impl Default for Replays {
+    fn default() -> Self {
+        let work_permits = Arc::new(WorkPermits::new(MAX_WORKING));
+        Self { deliveries: Mutex::default(), change_lock: tokio::sync::Mutex::default(), work_permits }
+    }
 }
 
 impl Replays {
@@ -64,13 +73,13 @@ impl Replays {
     fn activate(app: &Arc<App>, delivery: Arc<ReplayDelivery>) {
         app.replays.deliveries().insert(delivery.receiver().id, delivery.clone());
         if delivery.is_running() {
-            app.tasks.spawn(supervised("replay", delivery.run(app.clone())));
+            app.tasks.spawn(supervised("replay", delivery.run(app.clone(), app.replays.work_permits.clone())));
         }
     }
 
     /// Fails if a user must not start a replay to the receiver, or if it gets no data that history has.
     pub fn check_receiver(app: &App, receiver: &ReplayReceiver) -> Result<(), ApiError> {
-        if find_output(app, receiver).is_some_and(|output| output.settings().target.is_site_link()) {
+        if is_site_link(app, receiver) {
             return Err(ApiError::unprocessable(format!(
                 "History cannot be replayed to {}: a link to a central gateway cannot take a replay on request, because \
                  it fills its gaps by itself. To give the central gateway other readings, import them there.",
@@ -92,16 +101,14 @@ impl Replays {
         }
         let running = || deliveries.values().filter(|delivery| delivery.is_running());
         let of_tenant = running().filter(|delivery| delivery.receiver().topic().tenant == receiver.topic().tenant);
-        let (owner, limit) = if of_tenant.count() >= MAX_PER_TENANT {
-            ("tenant", MAX_PER_TENANT)
-        } else if running().count() >= MAX_IN_TOTAL {
-            ("gateway", MAX_IN_TOTAL)
-        } else {
-            return Ok(());
+        let reason = match of_tenant.count() {
+            MAX_PER_TENANT.. => format!("A tenant may have at most {MAX_PER_TENANT} running replays"),
+            1.. if running().count() >= MAX_WORKING => {
+                format!("While the gateway has {MAX_WORKING} running replays, a tenant that has one gets no more")
+            }
+            _ => return Ok(()),
         };
-        let message = format!(
-            "A {owner} may have at most {limit} running replays. Wait for one, or cancel it; `tidegate status` lists them."
-        );
+        let message = format!("{reason}. Wait for one, or cancel it; `tidegate status` lists them.");
         Err(Problem::new(ProblemKind::TooManyRequests, message).into())
     }
 

@@ -16,7 +16,7 @@ pub struct StreamLimits {
     pub per_user: usize,
     /// For all users of a tenant.
     pub per_tenant: usize,
-    /// For all tenants.
+    /// For all tenants. The last stream is kept for a tenant that has none.
     pub total: usize,
     /// What the error calls the streams.
     pub name: &'static str,
@@ -43,18 +43,22 @@ impl OpenStreams {
     pub fn acquire(self: &Arc<Self>, user: &Principal, limits: &StreamLimits) -> Result<StreamPermit, Problem> {
         let mut open = self.users.lock();
         let in_tenant = || open.iter().filter(|other| other.tenant == user.tenant);
+        let mut condition = "";
         let (owner, limit) = if in_tenant().filter(|other| other.user == user.user).count() >= limits.per_user {
             ("user", limits.per_user)
         } else if in_tenant().count() >= limits.per_tenant {
             ("tenant", limits.per_tenant)
         } else if open.len() >= limits.total {
             ("gateway", limits.total)
+        } else if open.len() + 1 == limits.total && in_tenant().next().is_some() {
+            condition = " while other tenants use the rest";
+            ("tenant", in_tenant().count())
         } else {
             let user = Arc::new(user.clone());
             open.push(user.clone());
             return Ok(StreamPermit { streams: self.clone(), user });
         };
-        let message = format!("A {owner} may have at most {limit} {}. {}", limits.name, limits.advice);
+        let message = format!("A {owner} may have at most {limit} {}{condition}. {}", limits.name, limits.advice);
         Err(Problem::new(ProblemKind::TooManyRequests, message))
     }
 
@@ -107,5 +111,18 @@ mod tests {
         assert!(waiter.as_mut().now_or_never().is_none());
         drop(permit);
         assert!(waiter.await.is_ok());
+    }
+
+    #[test]
+    fn two_tenants_cannot_take_all_streams() {
+        let limits = StreamLimits { per_user: 3, per_tenant: 3, total: 5, name: "streams", advice: "Wait." };
+        let streams = Arc::new(OpenStreams::default());
+        let acquire = |tenant: &str| streams.acquire(&Caller::internal(&Tenant::from(tenant), "").principal, &limits);
+        let _permits = ["north", "north", "south", "south"].map(|tenant| acquire(tenant).unwrap());
+        assert_eq!(
+            acquire("south").err().unwrap().message,
+            "A tenant may have at most 2 streams while other tenants use the rest. Wait."
+        );
+        assert!(acquire("edge").is_ok());
     }
 }
