@@ -26,7 +26,11 @@ pub(crate) struct MockSite {
 
 impl MockSite {
     pub(crate) async fn enrol(centre: &Gateway, name: &str) -> Self {
-        let enrolment = centre.post(SITES, &json!({"name": name})).await.expect(201).json();
+        Self::enrol_with(centre, name, json!({})).await
+    }
+
+    async fn enrol_with(centre: &Gateway, name: &str, limits: Value) -> Self {
+        let enrolment = centre.post(SITES, &json!({"name": name, "limits": limits})).await.expect(201).json();
         Self { name: name.to_owned(), key: enrolment["key"].as_str().unwrap().to_owned() }
     }
 

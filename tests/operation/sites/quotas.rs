@@ -50,6 +50,38 @@ async fn limits_of_devices_and_values_stop_only_what_is_new() {
 }
 
 #[tokio::test]
+async fn the_devices_of_a_site_are_reserved_for_it() {
+    let mut centre = Gateway::with_config("[limits]\nobjects_per_tenant = 10").await;
+    let own = json!({"name": "own"});
+    let create_own = async |centre: &Gateway| centre.post("/inventory/managedObjects", &own).await;
+    for _ in 0..6 {
+        create_own(&centre).await.expect(201);
+    }
+    let too_large = json!({"name": "north", "limits": {"maxDevices": 5, "maxValues": 9}});
+    centre.post(SITES, &too_large).await.expect_error(422, "only 4 are neither used nor reserved");
+    let north = MockSite::enrol_with(&centre, "north", json!({"maxDevices": 3, "maxValues": 9})).await;
+    create_own(&centre).await.expect(201);
+    north.reading(&centre, "a", "flow").await.expect(204);
+    centre.restart().await;
+    create_own(&centre).await.expect_error(422, "2 are reserved for further devices of its sites");
+    centre.put(&north.path("/limits"), &json!({"maxDevices": 4})).await.expect_error(422, "only 0 are neither");
+    for name in ["b", "c"] {
+        north.reading(&centre, name, "flow").await.expect(204);
+    }
+
+    let deleted = device(&centre, "north:device:b").await;
+    centre.delete(&format!("/inventory/managedObjects/{}", deleted["objectId"].as_str().unwrap())).await.expect(204);
+    create_own(&centre).await.expect_error(422, "1 are reserved");
+    centre.put(&north.path("/limits"), &json!({"maxDevices": 2})).await.expect(200);
+    create_own(&centre).await.expect(201);
+
+    // The site adopts its devices again, so they need no free objects.
+    centre.delete(&north.path("")).await.expect(204);
+    let north = MockSite::enrol_with(&centre, "north", json!({"maxDevices": 2, "maxValues": 9})).await;
+    north.reading(&centre, "a", "flow").await.expect(204);
+}
+
+#[tokio::test]
 async fn number_of_sites_is_limited() {
     let mut centre = Gateway::start().await;
     centre.stop().await;

@@ -88,7 +88,7 @@ impl SubscriptionSource {
         if let Self::Device(id) = self {
             planner.new_devices.insert(id.clone());
         }
-        let count = app.inventory.counts(planner.tenant).objects + planner.new_devices.len();
+        let count = app.inventory.used_or_reserved(planner.tenant) + planner.new_devices.len();
         planner.check_limit(&path.join("device"), count, limit, "limits.objects_per_tenant");
         change.add_note("creates the device");
         Ok(())

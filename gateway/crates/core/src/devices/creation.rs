@@ -45,7 +45,7 @@ pub async fn create_objects(
     let tenant = &caller.principal.tenant;
     let user = &*caller.principal.user;
     let count = new.len();
-    check_object_limit(app, tenant, count)?;
+    check_object_limit(app, tenant, count, 0)?;
     for (index, new) in new.iter().enumerate() {
         let checked = new.external_ids.iter().try_for_each(|id| app.inventory.site_prefixes().check(tenant, &id.value));
         checked.map_err(|reason| ApiError::unprocessable(reason).at_index(index))?;
@@ -90,7 +90,11 @@ fn insert_objects<'a>(
 ) -> BoxFuture<'a, Result<(Vec<ManagedObject>, SubmitOutcome), ApiError>> {
     Box::pin(async move {
         let tenant = &caller.principal.tenant;
-        check_object_limit(app, tenant, new.len())?;
+        // A site creates its devices in requests of their own.
+        let first_external_id = new.first().and_then(|new| new.external_ids.first());
+        let own_quota =
+            first_external_id.map_or(0, |id| app.inventory.site_prefixes().unused_quota_for(tenant, &id.value));
+        check_object_limit(app, tenant, new.len(), own_quota)?;
         let is_owned_by_caller =
             |new: &NewManagedObject| stored_text(&new.body, "owner").as_deref() == Some(&*caller.principal.user);
         // Users need no role to bind external ids to objects that they own.
@@ -139,14 +143,23 @@ fn insert_objects<'a>(
 
 /// Runs the checks of [`create_object`] that do not depend on the caller's roles. Creates nothing.
 pub async fn check_new_object(app: &App, tenant: &Tenant, new: NewManagedObject) -> Result<(), ApiError> {
-    check_object_limit(app, tenant, 1)?;
+    check_object_limit(app, tenant, 1, 0)?;
     reserve_external_ids(app, tenant, &[new]).await.map(drop)
 }
 
-fn check_object_limit(app: &App, tenant: &Tenant, additional: usize) -> Result<(), ApiError> {
+/// `own_quota` is the number of objects that are reserved for the creator.
+fn check_object_limit(app: &App, tenant: &Tenant, additional: usize, own_quota: usize) -> Result<(), ApiError> {
     let limit = app.config.limits.objects_per_tenant;
-    if app.inventory.counts(tenant).objects + additional > limit {
+    let objects = app.inventory.counts(tenant).objects + additional;
+    if objects > limit {
         return Err(ApiError::unprocessable(format!("A tenant may have at most {limit} managed objects.")));
+    }
+    let reserved = app.inventory.site_prefixes().unused_quota(tenant).saturating_sub(own_quota);
+    if additional > own_quota && objects + reserved > limit {
+        return Err(ApiError::unprocessable(format!(
+            "A tenant may have at most {limit} managed objects, of which {reserved} are reserved for further devices of \
+             its sites. Raise limits.objects_per_tenant, or lower a site's maxDevices."
+        )));
     }
     Ok(())
 }
@@ -155,7 +168,7 @@ fn check_object_share(app: &App, tenant: &Tenant, user: &str, additional: usize)
     let limit = app.config.limits.objects_per_tenant;
     let before_last = additional.saturating_sub(1);
     let created = app.inventory.shares().created_by(tenant, user) + before_last;
-    if is_within_share(created, app.inventory.counts(tenant).objects + before_last, limit) {
+    if is_within_share(created, app.inventory.used_or_reserved(tenant) + before_last, limit) {
         return Ok(());
     }
     Err(ApiError::unprocessable(format!(

@@ -114,6 +114,12 @@ impl InventoryIndex {
         self.read().counts.get(tenant).copied().unwrap_or_default()
     }
 
+    /// The tenant's objects, and those that are reserved for its sites. Only the rest of the limit is free for others.
+    #[must_use]
+    pub fn used_or_reserved(&self, tenant: &Tenant) -> usize {
+        self.counts(tenant).objects + self.site_prefixes.unused_quota(tenant)
+    }
+
     /// How many objects each user has created.
     pub fn shares(&self) -> &ObjectShares {
         &self.shares
@@ -230,6 +236,7 @@ impl InventoryIndex {
 
     /// Removes an object with its links and external ids.
     pub fn remove(&self, id: u64) {
+        self.site_prefixes.remove_device(id);
         let state = &mut *self.write();
         state.revision += 1;
         state.external_ids.remove_object(id);

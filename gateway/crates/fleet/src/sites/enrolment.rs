@@ -41,6 +41,8 @@ impl Sites {
         }
         let limits = patch.apply(SiteLimits::default());
         self.check_limits(name, limits)?;
+        let adoptable = self.count_adoptable(name).await?;
+        self.check_reservation((limits.max_devices as usize).saturating_sub(adoptable))?;
         let key = generate_password();
         let key_hash = hash_key(&key);
         let id = self.app.ids.allocate(1, &self.app.writer).await?;
@@ -64,6 +66,8 @@ impl Sites {
         if limits.max_devices > before.max_devices || limits.max_values > before.max_values {
             self.check_limits(name, limits)?;
         }
+        let covered = self.devices_of(&site).len().max(before.max_devices as usize);
+        self.check_reservation((limits.max_devices as usize).saturating_sub(covered))?;
         let update = statement("UPDATE site SET limits = ? WHERE id = ?", vec![limits.to_column()], site.id);
         audit::change("site", name, || (Some(audit_view(before)), Some(audit_view(limits))));
         self.app.writer.commit_bookkeeping(vec![update]).await?;
@@ -71,6 +75,7 @@ impl Sites {
         record.limits = limits;
         record.refusal = None;
         drop(record);
+        self.app.inventory.site_prefixes().reserve(&site.tenant, name, limits.max_devices);
         self.update_disk_weight();
         Ok(())
     }

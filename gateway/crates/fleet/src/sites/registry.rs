@@ -136,7 +136,8 @@ impl Sites {
     }
 
     pub(super) fn insert(&self, site: Arc<Site>) {
-        self.app.inventory.site_prefixes().reserve(&site.tenant, &site.name);
+        let max_devices = site.record.lock().limits.max_devices;
+        self.app.inventory.site_prefixes().reserve(&site.tenant, &site.name, max_devices);
         self.by_name.write().insert(site.name.clone(), site);
         let _ = self.has_had_site.set(());
     }
@@ -147,6 +148,9 @@ impl Sites {
     }
 
     pub(super) fn index_device(&self, site: &Arc<Site>, device: u64) {
+        if self.app.inventory.exists(&site.tenant, device) {
+            self.app.inventory.site_prefixes().add_device(&site.tenant, &site.name, device);
+        }
         let mut record = site.record.lock();
         record.devices.insert(device);
         self.by_device.write().insert(device, site.clone());

@@ -262,7 +262,8 @@ impl<'a> DevicePlan<'a> {
         let max_devices = self.spec.max_devices;
         let devices = self.created_before.total + self.new.len() as u64;
         let max_objects = self.app.config.limits.objects_per_tenant;
-        let objects = self.app.inventory.counts(self.tenant).objects + self.new.len();
+        let reserved = self.app.inventory.site_prefixes().unused_quota(self.tenant);
+        let objects = self.app.inventory.counts(self.tenant).objects + reserved + self.new.len();
         // A user who has set `maxDevices` expects exactly that many.
         let reserves_devices = max_devices == DEFAULT_MAX_DEVICES && creator.user.is_some();
         let sender = || creator.user.as_ref().map_or("the input".to_owned(), |user| format!("the user '{user}'"));
@@ -271,7 +272,8 @@ impl<'a> DevicePlan<'a> {
         } else if devices >= max_devices {
             Some(format!("the input has already created {max_devices} devices (maxDevices)"))
         } else if objects >= max_objects {
-            Some(format!("the tenant already has {max_objects} managed objects (limits.objects_per_tenant)"))
+            let note = if reserved > 0 { ", counting those that are reserved for its sites" } else { "" };
+            Some(format!("the tenant already has {max_objects} managed objects (limits.objects_per_tenant){note}"))
         } else if !self.has_share_left(creator, objects, max_objects) {
             Some(format!(
                 "{} has used its share of {max_objects} managed objects (limits.objects_per_tenant)",

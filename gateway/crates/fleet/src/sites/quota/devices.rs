@@ -103,6 +103,28 @@ impl Sites {
         Ok(wanted.iter().map(resolve).collect())
     }
 
+    /// Checks that the centre can keep this many more objects free for a site.
+    pub(crate) fn check_reservation(&self, additional: usize) -> Result<(), ApiError> {
+        let limit = self.app.config.limits.objects_per_tenant;
+        let free = limit.saturating_sub(self.app.inventory.used_or_reserved(&self.caller.principal.tenant));
+        if additional <= free {
+            return Ok(());
+        }
+        Err(ApiError::unprocessable(format!(
+            "maxDevices: needs {additional} more managed objects, but only {free} are neither used nor reserved for a \
+             site; choose less, or raise limits.objects_per_tenant"
+        )))
+    }
+
+    /// How many devices a new site of this name would adopt. They need no further objects.
+    pub(crate) async fn count_adoptable(&self, name: &str) -> sqlx::Result<usize> {
+        // A site's name has no character that is special in a pattern.
+        let sql = "SELECT count(*) FROM external_id WHERE tenant = ? AND type = ? AND value GLOB ?";
+        let query = sqlx::query_scalar(sql).bind(self.caller.principal.tenant.as_str()).bind(SERIAL_TYPE);
+        let count: u32 = query.bind(format!("{name}{SITE_SEPARATOR}*")).fetch_one(&self.app.store).await?;
+        Ok(count as usize)
+    }
+
     fn find_serial(&self, site: &Site, local_id: &str) -> Option<u64> {
         self.app.inventory.find_external_id(&site.tenant, SERIAL_TYPE, &serial(site, local_id))
     }
