@@ -347,6 +347,15 @@ async fn tokens_end_with_their_user() {
     gateway.put(USER, &json!({"password": "another good password"})).await.expect(200);
     let mut mqtt = mqtt_login.connect(gateway.listener_addr("mqtt")).await;
 
+    // They are valid only while their user has the role.
+    gateway.put(USER, &json!({"roles": []})).await.expect(200);
+    assert_eq!(socket.wait_for_close().await, Some(1008));
+    assert_eq!(mqtt.disconnected().await.reason_code, 0x87);
+    assert_eq!(gateway.consumer_with_token(&tokens[0]).await.err(), Some(401));
+    gateway.put(USER, &json!({"roles": ["ROLE_NOTIFICATION_2_ADMIN"]})).await.expect(200);
+    let mut socket = eventually("the consumer is free", async || gateway.try_consumer(&tokens[0]).await).await;
+    let mut mqtt = mqtt_login.connect(gateway.listener_addr("mqtt")).await;
+
     gateway.delete(USER).await.expect(204);
     assert_eq!(socket.wait_for_close().await, Some(1008));
     assert_eq!(mqtt.disconnected().await.reason_code, 0x87);

@@ -338,13 +338,19 @@ async fn trials_require_roles_and_are_per_tenant() {
     let subscription = gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     gateway.add_user("edge", "author", "ROLE_TIDEGATE_PLUGIN_ADMIN").await;
     gateway.add_user("edge", "subscriber", "ROLE_NOTIFICATION_2_ADMIN").await;
-    gateway.add_user("edge", "both", "ROLE_TIDEGATE_PLUGIN_ADMIN,ROLE_NOTIFICATION_2_ADMIN").await;
+    let both = "ROLE_TIDEGATE_PLUGIN_ADMIN,ROLE_NOTIFICATION_2_ADMIN";
+    gateway.add_user("edge", "both", both).await;
+    gateway.add_user("edge", "reader", &format!("{both},ROLE_MEASUREMENT_READ")).await;
     let other = gateway.tenant("plant1").await;
     let samples = json!({"settings": 1, "messages": [sample_of_type("1")]});
     let stored = last_stored(&subscription, 10);
-    for (user, samples_status, stored_status) in
-        [("edge/author", 200, 403), ("edge/subscriber", 403, 403), ("edge/both", 200, 200), (&other, 404, 404)]
-    {
+    for (user, samples_status, stored_status) in [
+        ("edge/author", 200, 403),
+        ("edge/subscriber", 403, 403),
+        ("edge/both", 200, 403),
+        ("edge/reader", 200, 200),
+        (&other, 404, 404),
+    ] {
         for (body, code) in [(&samples, samples_status), (&stored, stored_status)] {
             assert_eq!(try_plugin(&gateway, "by-type", body).user(user, PASSWORD).await.status, code, "{user} {body}");
         }

@@ -41,7 +41,7 @@ async fn only_an_output_that_asks_gets_the_log_and_only_with_the_role() {
     }
     let queue = "/tidegate/v1/topics/persistent/output.log/messages";
     eventually("the entry is queued", async || gateway.get(queue).await.json()["messages"].get(0).cloned()).await;
-    assert_eq!(gateway.get(queue).user("ann", PASSWORD).await.expect(200).json()["messages"], json!([]));
+    gateway.get(queue).user("ann", PASSWORD).await.expect_error(403, ROLE);
 
     gateway.add_user("plant", "bob", "").await;
     gateway.kill9();

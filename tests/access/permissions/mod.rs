@@ -5,6 +5,8 @@
 //! with the route tables, and a test here checks that routes come from these tables only.
 
 mod changes;
+mod data;
+mod lock_outs;
 mod logins;
 mod ngsi;
 mod streams;

@@ -256,7 +256,7 @@ async fn a_fault_stops_the_replay_only_under_hold_and_quarantines_nothing() {
     store_levels(&gateway, &pump, 300).await;
     subscribe_with_filter(
         &gateway,
-        "(message) => { if (message.values.level > 3) throw new Error('too high'); return true; }",
+        "(message) => { if (message.values.level > 3) throw new Error('too\\nhigh'); return true; }",
     );
     let (messages, status) = stream(&gateway, "from=7d").await;
     assert_eq!((messages.len(), &status["state"], &status["ignoredFaults"]), (3, &json!("finished"), &json!(297)));
@@ -265,7 +265,8 @@ async fn a_fault_stops_the_replay_only_under_hold_and_quarantines_nothing() {
     let (messages, status) = stream(&gateway, "from=7d").await;
     assert_eq!((levels(&messages), &status["state"]), (vec![1.0, 2.0, 3.0], &json!("failed")));
     let cause = format!("failed for the device pump at {}", time_text(days_ago(3) + 4000));
-    for reason in [cause.as_str(), "too high", "after 3 messages"] {
+    // A line break in the error must not start a line.
+    for reason in [cause.as_str(), r"too\nhigh", "after 3 messages"] {
         assert_fails(&gateway, "listen --subscription hot --from -7d", reason);
     }
 

@@ -14,6 +14,7 @@ mod console;
 mod cumulocity_api;
 mod embedded;
 pub mod jobs;
+mod lock_outs;
 pub mod login_sessions;
 pub mod monitoring;
 mod openapi;

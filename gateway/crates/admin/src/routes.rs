@@ -15,6 +15,7 @@ use tidegate_server::http::shared_state::HandlerState;
 use tidegate_server::http::{cors, routes};
 
 use super::cumulocity_api::{device_registration as devices, messaging_management as messaging, users};
+use super::lock_outs::admitting_lock_outs;
 use super::monitoring::status::STATISTICS_READERS;
 use super::monitoring::{health, metrics};
 use super::unknown_paths::not_found;
@@ -51,7 +52,8 @@ impl RouteFamily {
                 })
                 .collect(),
             router: Box::new(move |app| {
-                let routes = routes.into_iter().map(|route| audited(route, &app.core.shared));
+                let shared = &app.core.shared;
+                let routes = routes.into_iter().map(|route| admitting_lock_outs(audited(route, shared), shared));
                 routes::router(routes.collect(), state(app))
             }),
         }

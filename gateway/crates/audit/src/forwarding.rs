@@ -9,11 +9,10 @@ use serde_json::json;
 use tidegate_base::message::{Action, Message, Tenant};
 use tidegate_core::App;
 use tidegate_core::api::Api;
+use tidegate_core::data_guard::sends_audit_log;
 use tidegate_core::processing_mode::ProcessingOptions;
-use tidegate_core::subscriptions::subscription::Subscription;
 use tidegate_engine::audit::{AUDIT, AuditRecord};
 use tidegate_engine::writer::{BackgroundJobError, WriteError};
-use tidegate_server::access::{AuthError, Principal, Role};
 use tidegate_store::{Statement, Value};
 
 use crate::entry::AuditEntry;
@@ -21,18 +20,6 @@ use crate::entry::AuditEntry;
 /// Stands in for the device of a message.
 const SOURCE: &str = "tidegate";
 const ENTRIES_PER_READ: u32 = 64;
-
-/// Checks that a user may change the output with this id, and see its messages.
-pub fn check_output_access(app: &App, user: &Principal, output: u64) -> Result<(), AuthError> {
-    match app.subscription_index.get(&user.tenant, output) {
-        Some(subscription) if sends_log(&subscription) => user.require(Role::TidegateAuditRead),
-        _ => Ok(()),
-    }
-}
-
-fn sends_log(subscription: &Subscription) -> bool {
-    subscription.apis.iter().flatten().any(|api| api == AUDIT)
-}
 
 pub(crate) async fn load_cursor(app: &App) -> sqlx::Result<i64> {
     sqlx::query_scalar("SELECT ifnull(max(v), 0) FROM meta WHERE k = 'audit_sent'").fetch_one(&app.store).await
@@ -43,7 +30,9 @@ pub(crate) async fn forward(app: &App, cursor: &mut i64, last: i64) -> Result<()
     let outputs = app.outputs.all();
     let tenants: Vec<&str> = outputs
         .iter()
-        .filter(|output| app.subscription_index.get(&output.topic.tenant, output.id).is_some_and(|it| sends_log(&it)))
+        .filter(|output| {
+            app.subscription_index.get(&output.topic.tenant, output.id).is_some_and(|it| sends_audit_log(&it))
+        })
         .map(|output| output.topic.tenant.as_str())
         .collect();
     let mut limit = ENTRIES_PER_READ;

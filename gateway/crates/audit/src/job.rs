@@ -10,8 +10,10 @@ use serde_json::json;
 use tidegate_base::time::timestamps::{DAY_MS, HOUR_MS};
 use tidegate_core::App;
 use tidegate_engine::audit::{self, Actor};
+use tidegate_engine::store_admission::StoreAdmission;
 use tidegate_engine::writer::{BackgroundJobError, WriteError};
-use tidegate_store::{Statement, Value, audit_rows};
+use tidegate_server::access::DEFAULT_TENANT;
+use tidegate_store::{PreviousRun, Statement, Value, audit_rows};
 use tokio::time::timeout;
 
 use crate::forwarding;
@@ -34,6 +36,11 @@ pub fn maintain(app: Arc<App>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut job = AuditJob { app: &app, forwarded: None, counted: 0, bytes: BTreeMap::new(), next_expiry_ms: 0 };
         let runs = async {
+            if app.previous_run == PreviousRun::Degraded && !app.writer.is_degraded() {
+                let details = json!({"cause": "the degraded mode could not save its entries"});
+                // The writer reports its own failures.
+                let _ = commit_loss(&app, DEFAULT_TENANT, details).await;
+            }
             loop {
                 match job.run_once().await {
                     // The writer reports its own failures.
@@ -72,7 +79,9 @@ impl AuditJob<'_> {
                 *bytes = trim(self.app, tenant, self.counted, limit).await?;
             }
         }
-        record_losses(self.app).await?;
+        if !self.app.writer.is_rejecting() {
+            record_losses(self.app).await?;
+        }
         forwarded
     }
 
@@ -178,15 +187,25 @@ async fn delete(app: &App, ids: &[i64]) -> Result<(), WriteError> {
     app.writer.delete_rows(vec![audit_rows::keep_ids_statement(), deletion]).await
 }
 
-/// Once the store works again, the log says how many entries it lacks.
+/// Records the lost entries before the process ends, as the degraded mode always does. Their count is only in memory.
+pub fn save_losses(app: &App) -> BoxFuture<'_, ()> {
+    Box::pin(async move {
+        // The writer reports its own failures.
+        let _ = StoreAdmission::despite_faults().enter(record_losses(app)).await;
+    })
+}
+
+/// Makes the log say how many entries it lacks.
 async fn record_losses(app: &App) -> Result<(), WriteError> {
-    while !app.writer.is_rejecting()
-        && let Some((tenant, count)) = audit_rows::take_lost()
-    {
-        let scope = audit::AuditScope::new(Actor::gateway(&tenant.as_str().into()), &app.clock);
-        scope.enter(async { audit::action("loss", "audit", "log", || json!({"entries": count})) }).await;
-        let committed = app.writer.commit_rows(scope.take_remaining()).await;
+    while let Some((tenant, count)) = audit_rows::take_lost() {
+        let committed = commit_loss(app, &tenant, json!({"entries": count})).await;
         committed.inspect_err(|_| audit_rows::count_lost(&tenant, count))?;
     }
     Ok(())
+}
+
+async fn commit_loss(app: &App, tenant: &str, details: serde_json::Value) -> Result<(), WriteError> {
+    let scope = audit::AuditScope::new(Actor::gateway(&tenant.into()), &app.clock);
+    scope.enter(async { audit::action("loss", "audit", "log", || details) }).await;
+    app.writer.commit_rows(scope.take_remaining()).await
 }

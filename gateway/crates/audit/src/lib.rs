@@ -8,7 +8,7 @@
 //! - [`audited`]: makes a route record its writing requests, unless it is listed as exempt.
 //! - [`api`] and [`AuditEntry`]: reading the log.
 //! - [`maintain`]: the job that forwards new entries to outputs, and deletes old ones.
-//! - [`check_output_access`]: keeps users without the role from reading the log through an output.
+//! - [`save_losses`]: records at shutdown how many entries the store has refused.
 
 pub mod api;
 mod entry;
@@ -18,6 +18,5 @@ mod requests;
 mod shares;
 
 pub use self::entry::AuditEntry;
-pub use self::forwarding::check_output_access;
-pub use self::job::maintain;
+pub use self::job::{maintain, save_losses};
 pub use self::requests::audited;

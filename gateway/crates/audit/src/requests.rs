@@ -8,6 +8,7 @@ use axum::response::Response;
 use axum::routing::MethodFilter;
 use futures_util::future::BoxFuture;
 use tidegate_engine::audit::{Actor, AuditScope};
+use tidegate_engine::store_admission::StoreAdmission;
 use tidegate_server::access::{ClientConnection, DEFAULT_TENANT};
 use tidegate_server::http::methods::{Interceptor, NextHandler};
 use tidegate_server::http::request::query;
@@ -43,6 +44,10 @@ const DATA: &[&str] = &["/alarm/*", "/event/*", "/identity/*", "/measurement/*",
 /// The paths that devices report to, but that can also change the set-up. Besides a DELETE, they record only what their
 /// handlers describe.
 const MIXED: &[&str] = &["/devicecontrol/operations/{id}", "/inventory/*", "/ngsi-ld/v1/entityOperations/*"];
+
+/// A backup takes all data out of the gateway, so the degraded mode keeps its entry in memory. The entries of other
+/// requests, such as commands, could fill that memory.
+const BACKUPS: &str = "/tidegate/v1/backup";
 
 /// The parameters that select what a request deletes. Any other may be a secret.
 const SHOWN_PARAMETERS: &[&[&str]] = &[
@@ -88,9 +93,15 @@ fn record(
         };
         scope.set_default(action, request.uri().path());
     }
+    let is_backup = request.uri().path().starts_with(BACKUPS);
     Box::pin(async move {
         let response = scope.enter(next(request)).await;
-        scope.finish(&app.writer, response.status().is_success()).await;
+        let finish = scope.finish(&app.writer, response.status().is_success());
+        if is_backup {
+            StoreAdmission::despite_faults().enter(finish).await;
+        } else {
+            finish.await;
+        }
         response
     })
 }

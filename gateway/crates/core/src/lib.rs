@@ -7,7 +7,7 @@
 //! # Exports
 //!
 //! - [`App`]: the state that handlers, inputs and rules work on. [`error`]: the errors that they return.
-//! - [`gate`]: the rights that a change of the set-up needs.
+//! - [`gate`]: the rights that a change of the set-up needs. [`data_guard`]: who may read or discard data.
 //! - [`devices`] and [`subscriptions`]: the registry, and the selection of messages.
 //! - [`measurements`], [`events`], [`alarms`], [`operations`] and [`discrete`]: the kinds of device data.
 //!   [`mixed_batch`] stores several kinds in one commit.
@@ -53,6 +53,7 @@ pub mod alarms;
 pub mod api;
 pub mod blob_store;
 pub mod current_values;
+pub mod data_guard;
 pub mod device_data;
 pub mod devices;
 pub mod discrete;

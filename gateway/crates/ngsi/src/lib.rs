@@ -38,7 +38,6 @@ use self::entities::EntityStore;
 use self::error::Error;
 use self::subscriptions::index::NgsiSubscriptionIndex;
 use self::tenants::{HeaderTenants, NgsiTenantData};
-pub use self::visibility::DEVICE_READ_ROLES;
 
 /// The shared state of the NGSI-LD handlers.
 pub struct NgsiApp {

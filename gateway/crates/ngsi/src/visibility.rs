@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use sqlx::{QueryBuilder, Sqlite, SqlitePool};
 use tidegate_base::message::Tenant;
-use tidegate_server::access::{Principal, Role};
+use tidegate_server::access::{DEVICE_READ_ROLES, Principal};
 use tidegate_store::StoreError;
 
 /// The id of a mirrored entity is this prefix and the id of its managed object.
@@ -18,9 +18,6 @@ pub(super) const MIRRORED_ID_PREFIX: &str = "urn:ngsi-ld:ManagedObject:";
 /// The error message for an entity that the caller may not read.
 pub(super) const ACCESS_DENIED_MESSAGE: &str = "Access is denied. The entity of a device is shown to its owner, and to \
     users with ROLE_MEASUREMENT_READ, ROLE_EVENT_READ and ROLE_ALARM_READ.";
-
-/// A user with all of these roles may read every entity.
-pub const DEVICE_READ_ROLES: [Role; 4] = [Role::InventoryRead, Role::MeasurementRead, Role::EventRead, Role::AlarmRead];
 
 /// The mirrored entities that a user may read. Other entities are always included.
 #[derive(Clone, Debug, PartialEq, Eq)]

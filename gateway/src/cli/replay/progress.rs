@@ -82,7 +82,7 @@ impl ProgressReport {
             bail!(
                 "the replay has stopped after {}. {}",
                 pluralize(*sent, "message"),
-                status.error.as_deref().unwrap_or_default()
+                escape_line(status.error.as_deref().unwrap_or_default())
             );
         }
         Ok(format!(

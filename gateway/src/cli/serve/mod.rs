@@ -306,6 +306,7 @@ async fn shut_down(
     app.ngsi.flush().await;
     app.pipeline.drain().await;
     app.dsh.streams.flush().await;
+    tidegate_audit::save_losses(&app.core).await;
     app.stopping.cancel();
     app.tasks.close();
     if tokio::time::timeout(CONSUMER_CLOSE_TIMEOUT, app.tasks.wait()).await.is_err() {

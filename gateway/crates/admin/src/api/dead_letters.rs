@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidegate_base::notification_frame::ParsedNotification;
 use tidegate_base::time::timestamps;
+use tidegate_core::data_guard::DataOwner;
 use tidegate_core::error::ApiError;
 use tidegate_core::fields::parse_id;
 use tidegate_core::paging::PageRequest;
@@ -189,7 +190,7 @@ async fn delete_all(
     caller: Caller,
     PathParams(path): PathParams<ReceiverPath>,
 ) -> Result<Response, ApiError> {
-    let owner = Receiver::find(&app, &caller, &path)?;
+    let owner = Receiver::find_to_change(&app, &caller, &path)?;
     Ok(ok(&DeletedDeadLetters { deleted: owner.letters().clear().await? }))
 }
 
@@ -203,7 +204,7 @@ async fn delete(
     PathParams(path): PathParams<ReceiverPath>,
     PathParams(letter): PathParams<LetterPath>,
 ) -> Result<Response, ApiError> {
-    let owner = Receiver::find(&app, &caller, &path)?;
+    let owner = Receiver::find_to_change(&app, &caller, &path)?;
     let existed = owner.letters().delete(parse_id(&letter.message_id).ok_or_else(not_found)?).await?;
     if existed { Ok(StatusCode::NO_CONTENT.into_response()) } else { Err(not_found()) }
 }
@@ -224,7 +225,7 @@ async fn retry(
     PathParams(path): PathParams<ReceiverPath>,
     PathParams(letter): PathParams<LetterPath>,
 ) -> Result<Response, ApiError> {
-    let owner = Receiver::find(&app, &caller, &path)?;
+    let owner = Receiver::find_to_change(&app, &caller, &path)?;
     let message_id = parse_id(&letter.message_id).ok_or_else(not_found)?;
     let letters = owner.letters();
     let _guard = letters.retry_lock.lock().await;
@@ -254,6 +255,7 @@ async fn skip(
     uri: Uri,
 ) -> Result<Response, ApiError> {
     let list = find_consumer(&app, &caller, &path)?;
+    DataOwner::Receiver(list.topic.key(), &list.consumer).check_discard(&app, &caller.principal)?;
     let query = query(&uri);
     reject_unknown_parameters(&query, &["messageId"])?;
     let parse = |text| parse_id(text).ok_or_else(|| ApiError::unprocessable("messageId: must be the id of a message"));

@@ -8,6 +8,7 @@ use axum::response::Response;
 use hyper::Uri;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tidegate_core::data_guard::DataOwner;
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_core::subscriptions::errors::not_found;
@@ -163,6 +164,7 @@ async fn release(
     PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let route = find_route(&app, &caller, &id)?;
+    DataOwner::Subscription(route.id).check_discard(&app, &caller.principal)?;
     let ReleaseSummary { passed, dropped, held, .. } = app.pipeline.release(&route.topic.tenant, [route.id]).await;
     Ok(ok(&HeldRelease { passed, dropped, held }))
 }
@@ -186,6 +188,7 @@ async fn discard(
     uri: Uri,
 ) -> Result<Response, ApiError> {
     let route = find_route(&app, &caller, &id)?;
+    DataOwner::Subscription(route.id).check_discard(&app, &caller.principal)?;
     let discarded = if parse_all(&uri)? {
         match app.topics.get(&route.topic) {
             Some(topic) => drop_held(&app.writer, &topic, &[route.id], DISCARDED_REASON).await?,

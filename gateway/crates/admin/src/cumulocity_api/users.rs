@@ -21,6 +21,7 @@ use tidegate_server::http::caller::{Caller, client_connection};
 use tidegate_server::http::request::{PathParams, encode_path_segment, json_limits, parameter, query, read_body};
 use tidegate_store::Statement;
 
+use crate::lock_outs::lock_out;
 use crate::{AdminState, AdminStateExtractor};
 
 /// POST `/user/{tenant}/users`: creates a user.
@@ -326,8 +327,20 @@ async fn update_user(
     let mut account = stored.clone().with_fields(fields);
     account.row.hash = hash.unwrap_or(account.row.hash);
     let statements = users.update(&account).await?;
-    store_account(app, caller, Some(&stored), account.clone(), statements).await?;
+    let store = store_account(app, caller, Some(&stored), account.clone(), statements);
+    if takes_access_away(&stored.row, &account.row) {
+        lock_out(app, store).await?;
+    } else {
+        store.await?;
+    }
     Ok(account)
+}
+
+/// Whether a change replaces the password or removes roles, and grants nothing.
+fn takes_access_away(before: &UserRow, after: &UserRow) -> bool {
+    let grants =
+        after.roles.iter().any(|role| !before.roles.contains(role)) || before.is_mqtt_only != after.is_mqtt_only;
+    !grants && (before.hash != after.hash || before.roles != after.roles)
 }
 
 /// Commits `statements`, then updates the user in the authenticator and the broker. `stored` is the account before the

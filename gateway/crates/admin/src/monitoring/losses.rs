@@ -29,7 +29,7 @@ use tidegate_server::http::request::query;
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
-use super::lost_messages::{LostMessages, describe, manages, visible_losses};
+use super::lost_messages::{LostMessages, describe, may_acknowledge, visible_losses};
 use super::status::sees_all_tenants;
 use crate::{AdminRoute, AdminStateExtractor};
 
@@ -161,7 +161,7 @@ async fn list(State(app): AdminStateExtractor, Caller { principal, .. }: Caller)
     let lost_messages = visible_losses(&app, &principal).into_iter().map(|(id, loss)| ListedLoss {
         id: id.to_string(),
         about: describe(&loss, &principal),
-        may_acknowledge: manages(&principal, &loss),
+        may_acknowledge: may_acknowledge(&app, &principal, &loss),
         messages: Some(LostMessages::new(&loss, &principal)),
     });
     ok(&UnacknowledgedLossList { losses: own_losses.chain(lost_messages).collect() })
@@ -195,7 +195,9 @@ async fn acknowledge(
         acknowledged = app.losses.acknowledge(is_selected).map_err(|_| WriteError::Unwritable)?;
     }
     let seen_ids: Vec<_> = ids.iter().filter_map(|id| LossId::parse(id)).collect();
-    for (id, loss) in visible_losses(&app, &principal).into_iter().filter(|(_, loss)| manages(&principal, loss)) {
+    for (id, loss) in
+        visible_losses(&app, &principal).into_iter().filter(|(_, loss)| may_acknowledge(&app, &principal, loss))
+    {
         let seen =
             if ids.is_empty() { Some(id) } else { seen_ids.iter().copied().find(|seen| seen.has_same_entry(id)) };
         let count = seen.map_or(0, |seen| app.topics.losses().acknowledge(&loss, seen));

@@ -4,6 +4,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tidegate_base::text::pluralize;
 use tidegate_base::time::timestamps::format_ms;
+use tidegate_core::data_guard::DataOwner;
 use tidegate_engine::backlog::{TopicKey, owning_output};
 use tidegate_engine::losses::{Loss, LossId, LossReason, LossSubject};
 use tidegate_server::access::{Principal, Role};
@@ -65,8 +66,17 @@ impl LostMessages {
     }
 }
 
-/// Whether a user administers the subject of a loss, and so may acknowledge it.
-pub(super) fn manages(user: &Principal, loss: &Loss) -> bool {
+/// Acknowledging a loss discards its record, so that of an output needs the rights for the output.
+pub(super) fn may_acknowledge(app: &AdminState, user: &Principal, loss: &Loss) -> bool {
+    let may_discard = |queue: TopicKey| match &loss.subject {
+        LossSubject::Consumer { name, .. } => DataOwner::Receiver(&queue, name).check_discard(app, user).is_ok(),
+        _ => DataOwner::Queue(&queue).check_discard(app, user).is_ok(),
+    };
+    user.allows(Role::TidegateOperator) || (manages(user, loss) && queue_of(loss).is_none_or(may_discard))
+}
+
+/// Whether a user administers the kind of receiver that has a loss.
+fn manages(user: &Principal, loss: &Loss) -> bool {
     let manages_queues = user.allows(Role::Notification2Admin);
     let manages_broker = user.allows(Role::TidegateMqttAdmin);
     let has_role = match loss.subject {

@@ -14,13 +14,14 @@ use tidegate_engine::pipeline::{PastMessage, ReplayEvaluator, ReplayPurpose, Sub
 use tidegate_engine::routing_table::SubscriptionRoute;
 use tidegate_engine::subscription_extension::OnFault;
 use tidegate_plugin::{PluginInstance, World};
-use tidegate_server::access::{Principal, Role};
+use tidegate_server::access::Principal;
 use tidegate_server::http::caller::Caller;
 use tidegate_store::StoreError;
 
 use super::history_page::HistorySelection;
 use crate::App;
 use crate::api::Api;
+use crate::data_guard::check_history;
 use crate::error::ApiError;
 use crate::subscriptions::subscription::Subscription;
 use crate::subscriptions::subscription_index::{SubscriptionIndex, build_selector};
@@ -230,15 +231,10 @@ impl ReplaySubject {
         results
     }
 
-    /// A queue's consumers get new data without any role, but history needs the roles that the API demands for it.
-    fn authorize(&self, user: &Principal) -> Result<(), ApiError> {
-        let roles = [
-            (Api::Measurements, Role::MeasurementRead),
-            (Api::States, Role::MeasurementRead),
-            (Api::Events, Role::EventRead),
-        ];
-        for (_, role) in roles.into_iter().filter(|(api, _)| self.selects(*api)) {
-            user.require(role)?;
+    /// Checks that the user may read the history that a replay would send.
+    pub fn authorize(&self, user: &Principal) -> Result<(), ApiError> {
+        for api in [Api::Measurements, Api::States, Api::Events].into_iter().filter(|api| self.selects(*api)) {
+            check_history(user, api)?;
         }
         Ok(())
     }

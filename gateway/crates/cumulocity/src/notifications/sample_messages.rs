@@ -11,6 +11,7 @@ use tidegate_base::time::timestamps;
 use tidegate_core::App;
 use tidegate_core::alarms::alarm::Alarm;
 use tidegate_core::api::Api;
+use tidegate_core::data_guard::check_history;
 use tidegate_core::device_data::filter::{ObjectFilter, TimeRange};
 use tidegate_core::device_data::list::ListError;
 use tidegate_core::device_data::message::message_from_body;
@@ -28,6 +29,7 @@ use tidegate_server::http::caller::Caller;
 use crate::inventory::search;
 
 /// Returns messages for the newest stored objects that the subscription matches, ignoring its plugins, in time order.
+/// The caller needs the roles to read those objects.
 pub fn newest_matching<'a>(
     app: &'a App,
     caller: &'a Caller,
@@ -35,6 +37,9 @@ pub fn newest_matching<'a>(
     max_count: u32,
 ) -> BoxFuture<'a, Result<VecDeque<Arc<Message>>, ApiError>> {
     Box::pin(async move {
+        for api in Api::ALL.into_iter().filter(|api| ApiSelection::new(subscription, *api).is_some()) {
+            check_history(&caller.principal, api)?;
+        }
         let mut subscription = subscription.clone();
         if let Some(device) = &subscription.device {
             let tenant = &caller.principal.tenant;

@@ -21,6 +21,7 @@ use tidegate_server::http::keep_alive::EndlessResponse;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_server::http::request::{PathParams, json_limits, parameter, query, read_body, too_large};
+use tidegate_server::http::revocable_body::ChecksOwnAccess;
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 use tidegate_store::StoreError;
@@ -303,6 +304,7 @@ fn follow(
     let mut response = ([(CONTENT_TYPE, JSON_LINES)], Body::from_stream(lines)).into_response();
     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     response.extensions_mut().insert(EndlessResponse);
+    response.extensions_mut().insert(ChecksOwnAccess);
     response
 }
 

@@ -54,6 +54,7 @@ pub struct TrialRunner {
     states: BTreeMap<SourceId, (Bytes, Option<i64>)>,
     /// The state of a filter or transform, and the keys.
     store: Arc<MemoryStore>,
+    hides_devices: bool,
 }
 
 /// Repeats the samples in batches as large as the gateway's, for a plugin that takes batches, since its results
@@ -85,6 +86,7 @@ impl TrialRunner {
             source_key: source_key.unwrap_or_default(),
             commands,
             states: BTreeMap::new(),
+            hides_devices: false,
         }
     }
 
@@ -123,6 +125,26 @@ impl TrialRunner {
         self.instance = self.instance.clone().with_store(self.store.clone());
     }
 
+    /// Makes all devices unknown to the plugin, for a user who may not read them.
+    pub fn hide_devices(&mut self) {
+        self.hides_devices = true;
+    }
+
+    /// Applies [`Self::hide_devices`] to the instance of the next call, also to one that replaces a crashed instance.
+    async fn restrict(&mut self, live: Option<LiveInstance>) -> Result<Option<LiveInstance>, PluginError> {
+        if !self.hides_devices {
+            return Ok(live);
+        }
+        let mut live = match live {
+            Some(live) => live,
+            None => {
+                self.plugins.0.pool.start_trial_instance(&self.instance).await.map_err(|fault| self.to_error(fault))?
+            }
+        };
+        live.store.data_mut().hides_devices = true;
+        Ok(Some(live))
+    }
+
     /// How the decoder tells sources apart.
     #[must_use]
     pub fn source_key(&self) -> Arc<SourceKey> {
@@ -154,7 +176,9 @@ impl TrialRunner {
         let state = self.states.get(&source).map(|(state, _)| state.clone()).unwrap_or_default();
         let inputs = ChainedInput::chain(vec![StatefulInput { source: source.clone(), state, event, now_ms }]);
         self.store.set_clock(now_ms);
-        let called = self.plugins.0.pool.run_trial::<StatefulCall>(&self.instance, self.live.take(), inputs).await;
+        let live = self.live.take();
+        let live = self.restrict(live).await?;
+        let called = self.plugins.0.pool.run_trial::<StatefulCall>(&self.instance, live, inputs).await;
         let result = self.finish_call(called.map_err(|fault| self.to_error(fault))?);
         if let Ok(Verdict::Results(outcome)) = &result.outcome {
             let due_ms = outcome.wake_after_ms.map(|delay| now_ms + i64::from(delay));
@@ -218,6 +242,7 @@ impl TrialRunner {
         live: Option<LiveInstance>,
         messages: Vec<Arc<Message>>,
     ) -> Result<(TrialCall, Option<LiveInstance>), PluginError> {
+        let live = self.restrict(live).await?;
         let (pool, instance) = (&self.plugins.0.pool, &self.instance);
         let trial_call = match instance.plugin().world() {
             World::Filter => pool.run_trial::<FilterCall>(instance, live, messages).await,

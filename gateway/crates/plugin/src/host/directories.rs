@@ -4,7 +4,11 @@ use tidegate_base::message::Tenant;
 use wasmtime::Result;
 
 use super::functions::{CallBatch, HostState, truncate};
+use crate::sandbox::bindings::filter::tidegate::plugin::log::{Host as _, Level};
 use crate::sandbox::bindings::filter::tidegate::plugin::{source_access, source_details, tables};
+
+const DEVICES_HIDDEN: &str =
+    "the device counts as unknown in this test, because looking it up needs ROLE_INVENTORY_READ";
 
 /// Looks up the devices that messages come from.
 pub trait SourceDirectory: Send + Sync {
@@ -54,6 +58,14 @@ pub trait TableDirectory: Send + Sync {
 }
 
 impl HostState {
+    /// What `configure` finds would reach whoever uploads or tries the plugin, so devices are unknown there too.
+    fn may_look_up_devices(&mut self) -> Result<bool> {
+        if self.hides_devices {
+            self.write(Level::Warn, DEVICES_HIDDEN.to_owned())?;
+        }
+        Ok(!self.hides_devices && !self.is_configuring())
+    }
+
     /// A plugin must not learn about devices whose messages its subscription does not get.
     fn device_directory_for(&self, source: &str) -> Option<&dyn DeviceDirectory> {
         let batch = self.batch.as_ref().map(CallBatch::messages).unwrap_or_default();
@@ -65,21 +77,28 @@ impl HostState {
 
 impl source_access::Host for HostState {
     fn external_id(&mut self, source: String) -> Result<Option<String>> {
-        Ok(self.services.sources.get().and_then(|directory| directory.external_id(&self.tenant, &source)))
+        let may_look_up = self.may_look_up_devices()?;
+        let directory = self.services.sources.get().filter(|_| may_look_up);
+        Ok(directory.and_then(|directory| directory.external_id(&self.tenant, &source)))
     }
 
     fn name(&mut self, source: String) -> Result<Option<String>> {
-        Ok(self.services.sources.get().and_then(|directory| directory.name(&self.tenant, &source)))
+        let may_look_up = self.may_look_up_devices()?;
+        let directory = self.services.sources.get().filter(|_| may_look_up);
+        Ok(directory.and_then(|directory| directory.name(&self.tenant, &source)))
     }
 }
 
 impl source_details::Host for HostState {
     fn area(&mut self, source: String) -> Result<Option<String>> {
-        Ok(self.device_directory_for(&source).and_then(|directory| directory.area(&self.tenant, &source)))
+        let may_look_up = self.may_look_up_devices()?;
+        let directory = self.device_directory_for(&source).filter(|_| may_look_up);
+        Ok(directory.and_then(|directory| directory.area(&self.tenant, &source)))
     }
 
     fn attributes(&mut self, source: String) -> Result<Result<String, String>> {
-        let directory = self.device_directory_for(&source);
+        let may_look_up = self.may_look_up_devices()?;
+        let directory = self.device_directory_for(&source).filter(|_| may_look_up);
         Ok(directory.map_or_else(|| Ok("{}".to_owned()), |directory| directory.attributes(&self.tenant, &source)))
     }
 }

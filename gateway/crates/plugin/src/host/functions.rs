@@ -170,6 +170,8 @@ pub(crate) struct HostState {
     /// Set if a filter or transform script has failed on the current message.
     pub(crate) script_fault: Option<PluginFault>,
     pub(crate) script: Option<Arc<ScriptModule>>,
+    /// Set in a trial whose user may not read the inventory.
+    pub(crate) hides_devices: bool,
     /// Set if the guest imports WASI.
     pub(crate) wasi: Option<Box<WasiState>>,
     /// The source of the current or last message, for a guest that gets one message at a time.
@@ -207,6 +209,7 @@ impl HostState {
             state: StateAccess::new(limits),
             has_instance_state: false,
             script_fault: None,
+            hides_devices: false,
             script: plugin.0.script_module().cloned(),
             wasi: plugin.0.imports_wasi.then(|| Box::new(WasiState::new())),
             source: None,

@@ -45,7 +45,7 @@ impl ConsumerClaims {
         ConnectionOwner::Consumers(self.tenant.clone(), self.subscription.as_str().into())
     }
 
-    /// Signals that the token's user has been removed, which may already be the case.
+    /// Signals that the token's user has been removed or has lost the role for tokens, which may already be the case.
     ///
     /// Removing a whole tenant revokes no further token, so that its consumers can still fetch their backlogs.
     pub fn revocation(&self, auth: &Authenticator) -> CancellationToken {
@@ -71,7 +71,7 @@ pub enum ConsumerTokenError {
     #[error("The token is not for a notification consumer.")]
     WrongKind,
     /// See [`ConsumerClaims::revocation`].
-    #[error("The token's user was removed.")]
+    #[error("The token's user was removed, or lacks ROLE_NOTIFICATION_2_ADMIN.")]
     Revoked,
     /// The signature is valid, but the token expired at `expired_at`. It can still be used to unsubscribe its consumer.
     #[error("The token has expired.")]

@@ -32,7 +32,7 @@ pub(crate) use login_throttle::LoginThrottle;
 pub use login_token::{IssuedToken, LoginTokens, PasswordLogin};
 pub(crate) use passwords::{MAX_PASSWORD_BYTES, MIN_PASSWORD_CHARS};
 pub use passwords::{generate_password, hash_password, hash_user_password, unusable_password_hash};
-pub use roles::{Role, Roles};
+pub use roles::{DEVICE_READ_ROLES, Role, Roles};
 pub use session_login::SessionLogin;
 pub use signing_keys::{KeyError, KeyKind, SigningKey};
 pub use stored_hash::check_password_hash;

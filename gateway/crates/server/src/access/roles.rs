@@ -98,6 +98,9 @@ roles! {
         "Write points through the InfluxDB API, and create their databases and series.";
 }
 
+/// A user with all of these roles may read every NGSI-LD entity, which mirrors a device with its data.
+pub const DEVICE_READ_ROLES: [Role; 4] = [Role::InventoryRead, Role::MeasurementRead, Role::EventRead, Role::AlarmRead];
+
 /// The error for an unknown role name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a role")]

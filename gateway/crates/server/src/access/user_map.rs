@@ -8,7 +8,7 @@ use tidegate_base::message::Tenant;
 use tidegate_base::random::random;
 use tokio_util::sync::CancellationToken;
 
-use super::roles::Roles;
+use super::roles::{Role, Roles};
 use super::stored_hash::StoredHash;
 
 /// Maximum length of a tenant or user name, in characters.
@@ -90,8 +90,8 @@ pub(super) struct UserRecord {
 #[derive(Default)]
 pub struct UserMap {
     by_name: HashMap<Tenant, HashMap<Arc<str>, UserRecord>>,
-    /// The accounts whose consumer tokens are valid: those of all users, and those that removed tenants had at the end.
-    /// Each has the signal of its user's removal.
+    /// The accounts whose consumer tokens are valid: those of users who may request one, and those that removed tenants
+    /// had at the end. Each has the signal of its revocation.
     accounts: HashMap<(Tenant, AccountId), CancellationToken>,
 }
 
@@ -122,7 +122,11 @@ impl UserMap {
         let password_version = PasswordVersion(SipHasher24::new().hash(row.hash.as_bytes()));
         let UserRow { id, roles, is_mqtt_only, .. } = row;
         let user = UserRecord { id, hash: Arc::new(hash), password_version, roles, is_mqtt_only };
-        self.add_account(row.tenant.clone(), id);
+        if roles.contains(Role::Notification2Admin) {
+            self.add_account(row.tenant.clone(), id);
+        } else {
+            self.revoke_account(&row.tenant, id);
+        }
         self.by_name.entry(row.tenant).or_default().insert(row.name.into(), user);
         Ok(())
     }
@@ -135,13 +139,17 @@ impl UserMap {
     /// Removes one user. Returns `false` if the user did not exist.
     pub(crate) fn remove(&mut self, tenant: &Tenant, name: &str) -> bool {
         let Some(user) = self.by_name.get_mut(tenant).and_then(|users| users.remove(name)) else { return false };
-        if let Some(removal) = self.accounts.remove(&(tenant.clone(), user.id)) {
-            removal.cancel();
-        }
+        self.revoke_account(tenant, user.id);
         true
     }
 
-    /// Signals the removal of a user. `None` if that has happened already.
+    fn revoke_account(&mut self, tenant: &Tenant, id: AccountId) {
+        if let Some(revocation) = self.accounts.remove(&(tenant.clone(), id)) {
+            revocation.cancel();
+        }
+    }
+
+    /// Signals that a user is removed, or loses the role for consumer tokens. `None` if that has happened already.
     pub(super) fn removal_of(&self, tenant: &Tenant, id: AccountId) -> Option<CancellationToken> {
         self.accounts.get(&(tenant.clone(), id)).map(CancellationToken::child_token)
     }

@@ -285,7 +285,7 @@ where
             biased;
             () = &mut stopping => return WebSocketCloseReason::CloseWith(CloseCode::Away, "the gateway is stopping"),
             () = &mut unsubscribed => return WebSocketCloseReason::CloseWith(CloseCode::Normal, "unsubscribed"),
-            () = &mut revoked => return WebSocketCloseReason::CloseWith(CloseCode::Policy, "the token's user was removed"),
+            () = &mut revoked => return WebSocketCloseReason::CloseWith(CloseCode::Policy, "the token was revoked"),
             // There is no closing handshake, because its frame would wait behind the unread ones.
             limit = &mut evicted => {
                 return WebSocketCloseReason::ConnectionLost(Error::Io(std::io::Error::other(limit.description())));

@@ -11,6 +11,7 @@ use axum::response::Response;
 use axum::routing::{MethodFilter, MethodRouter};
 use futures_util::future::BoxFuture;
 
+use super::revocable_body::tie_to_user;
 use super::route_access::Access;
 use super::shared_state::HandlerState;
 
@@ -130,7 +131,7 @@ impl<S: HandlerState + Clone> Methods<S> {
 #[derive(Clone)]
 struct BoxedHandler<S>(Arc<dyn Fn(Request, S) -> BoxFuture<'static, Response> + Send + Sync>);
 
-impl<S: HandlerState> BoxedHandler<S> {
+impl<S: HandlerState + Clone> BoxedHandler<S> {
     fn guarded_by(self, access: Access) -> Self {
         Self(Arc::new(move |request, state| {
             if !access.needs_user(&state.shared().config) {
@@ -139,10 +140,12 @@ impl<S: HandlerState> BoxedHandler<S> {
             let handler = self.0.clone();
             Box::pin(async move {
                 let (mut parts, body) = request.into_parts();
-                if let Err(refusal) = access.admit(&mut parts, &state).await {
-                    return refusal;
-                }
-                handler(Request::from_parts(parts, body), state).await
+                let user = match access.admit(&mut parts, &state).await {
+                    Ok(user) => user,
+                    Err(refusal) => return refusal,
+                };
+                let response = handler(Request::from_parts(parts, body), state.clone()).await;
+                tie_to_user(response, &state.shared().auth, user)
             })
         }))
     }

@@ -26,6 +26,7 @@ pub mod problem;
 pub mod refused_logins;
 pub mod request;
 pub mod response_budget;
+pub mod revocable_body;
 pub mod route_access;
 pub mod router_bypass;
 pub mod routes;

@@ -1,6 +1,7 @@
 //! Who may call a route. The router enforces this before the handler runs, and the OpenAPI document is derived from it.
 //!
-//! It only admits a request. The rights for the effects of a change are checked by the gate, in the crate `core`.
+//! It only admits a request. The rights for the effects of a change are checked by the gate, and those for an item's data
+//! by the guard, both in the crate `core`.
 
 use axum::extract::FromRequestParts as _;
 use axum::response::Response;
@@ -80,12 +81,12 @@ impl Access {
     }
 
     /// Authenticates the user and checks the roles. The handler's [`Caller`] then comes from the request's extensions.
-    pub(super) async fn admit<S: HandlerState>(self, parts: &mut Parts, state: &S) -> Result<(), Response> {
+    pub(super) async fn admit<S: HandlerState>(self, parts: &mut Parts, state: &S) -> Result<Principal, Response> {
         S::translate_credentials(parts).map_err(|problem| S::refuse(parts, None, problem.into()))?;
         let caller = Caller::from_request_parts(parts, state).await.map_err(|error| S::refuse(parts, None, error))?;
-        let user = &caller.principal;
-        self.check(user).map_err(|error| S::refuse(parts, Some(user), Problem::from(error).into()))?;
+        let user = caller.principal.clone();
+        self.check(&user).map_err(|error| S::refuse(parts, Some(&user), Problem::from(error).into()))?;
         parts.extensions.insert(caller);
-        Ok(())
+        Ok(user)
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::time::timestamps::format_ms;
+use tidegate_core::data_guard::DataOwner;
 use tidegate_input::command::PendingValue;
 use tidegate_plugin::DeviceValue;
 use tidegate_rules::runtime::DesiredStatus;
@@ -12,7 +13,6 @@ use tidegate_server::access::{Principal, Role};
 
 use super::commands::number_units;
 use crate::AdminState;
-use crate::api::support::read_only::visible_plugin_error;
 
 /// The key of a rule in `by`.
 const RULE: &str = "rule";
@@ -65,7 +65,7 @@ impl DesiredValues {
             if let Some(units) = units.get(&status.name) {
                 units.show(&mut status.value, status.unit.as_deref());
             }
-            by_name.insert(status.name.clone(), DesiredValue::of_rule(status, viewer));
+            by_name.insert(status.name.clone(), DesiredValue::of_rule(app, status, viewer));
         }
         for mut command in app.commands.pending_values(&viewer.tenant, device) {
             if let Some(units) = units.get(&command.name) {
@@ -80,11 +80,11 @@ impl DesiredValues {
 }
 
 impl DesiredValue {
-    fn of_rule(status: DesiredStatus, viewer: &Principal) -> Self {
+    fn of_rule(app: &AdminState, status: DesiredStatus, viewer: &Principal) -> Self {
         // A reason can quote an encoder or a device. Users who set values get the same texts for their own commands.
-        let sets_values = viewer.allows(Role::TidegateValueSet);
+        let sees_reason = viewer.allows(Role::TidegateValueSet) || DataOwner::Rule.may_read(app, viewer);
         let visible =
-            |reason: String| if sets_values { reason } else { visible_plugin_error(viewer, reason.into()).into() };
+            |reason: String| if sees_reason { reason } else { DataOwner::Input.visible_error(app, viewer, reason) };
         Self {
             value: status.value,
             by: BTreeMap::from([(RULE.to_owned(), status.rule)]),

@@ -25,7 +25,7 @@ use tidegate_server::http::routes::HttpRoute;
 use super::input_json::InputResponse;
 use super::raw_json::{InputMessage, render_raw};
 use super::serial_ports::PortClaims;
-use super::{INPUTS_PATH, ROLE, TAG, find_input, input_name, no_such_input};
+use super::{INPUTS_PATH, ROLE, TAG, find_input, find_input_to_change, input_name, no_such_input};
 use crate::api::support::discard::{all_parameter, parse_all};
 use crate::api::support::pagination::{limit_parameter, page_response, paginate, parse_limit, raw_json};
 use crate::api::support::rule_targets::{check_rules_parameter, commit_inputs, ignore_unconfirmed_parameter};
@@ -275,7 +275,7 @@ async fn discard_held(
     PathParams(name): PathParams<String>,
     uri: Uri,
 ) -> Result<Response, ApiError> {
-    let input = find_input(&app, &caller, &name)?;
+    let input = find_input_to_change(&app, &caller, &name).await?;
     let discarded = if parse_all(&uri)? { input.discard_all().await? } else { input.discard_failed().await?.dropped };
     Ok(ok(&InputDiscard { discarded }))
 }
@@ -291,6 +291,6 @@ async fn release(
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let outcome = find_input(&app, &caller, &name)?.release().await?;
+    let outcome = find_input_to_change(&app, &caller, &name).await?.release().await?;
     Ok(ok(&InputRelease { decoded: outcome.decoded, held: outcome.held }))
 }

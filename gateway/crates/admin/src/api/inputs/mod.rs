@@ -29,9 +29,20 @@ pub(crate) fn input_name() -> Parameter {
     Parameter::path("name", "The name of an input: 1 to 64 letters, digits, `-` and `_`.")
 }
 
-/// Checks that the caller may manage inputs, and looks one up in the caller's tenant.
+/// Looks up an input in the caller's tenant.
 pub(crate) fn find_input(app: &AdminState, caller: &Caller, name: &str) -> Result<Arc<Input>, ApiError> {
     app.inputs.get(&caller.principal.tenant, name).ok_or_else(no_such_input)
+}
+
+/// Also checks that the caller may change the input, which discarding or retrying its data needs too.
+pub(crate) async fn find_input_to_change(
+    app: &AdminState,
+    caller: &Caller,
+    name: &str,
+) -> Result<Arc<Input>, ApiError> {
+    let input = find_input(app, caller, name)?;
+    input.check_rights(&caller.principal).await?;
+    Ok(input)
 }
 
 fn no_such_input() -> ApiError {

@@ -20,14 +20,16 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_broker::{LastMessage, RecentCursor};
+use tidegate_core::data_guard::DataOwner;
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::reject_unknown_parameters;
-use tidegate_engine::backlog::TopicWatcher;
+use tidegate_engine::backlog::{TopicKey, TopicWatcher};
 use tidegate_server::access::{AuthError, Principal};
 use tidegate_server::http::caller::{Caller, bearer_token};
 use tidegate_server::http::keep_alive::EndlessResponse;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{parameter, query};
+use tidegate_server::http::revocable_body::ChecksOwnAccess;
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 use tidegate_server::http::stream_limits::{StreamLimits, StreamPermit};
@@ -171,7 +173,7 @@ async fn open(
     if !["persistent", "non-persistent"].contains(&persistence) {
         return Err(InvalidInput::new("persistence", "must be persistent or non-persistent").into());
     }
-    let topic = topic.map(|name| topic_messages::readable_topic(user, persistence, name)).transpose()?;
+    let topic = topic.map(|name| topic_messages::readable_topic(&app, user, persistence, name)).transpose()?;
     let values = if wants_values { Some(WatchedDevices::open(&app, &caller, device).await?) } else { None };
     let permit = app.live_streams.acquire(user, &LIMITS)?;
     let mut first_lines = Line::Ready.render();
@@ -182,7 +184,7 @@ async fn open(
         token: bearer_token(&headers).map(Box::from),
         next_overview: wants_overview.then(|| Instant::now() + OVERVIEW_INTERVAL),
         mqtt: filter.map(|filter| app.broker.recent_cursor(&user.tenant, filter)),
-        topic: topic.map(|topic| app.topics.watchers().watch(topic)),
+        topic: topic.map(|topic| (topic.clone(), app.topics.watchers().watch(topic))),
         values,
         caller,
         app,
@@ -199,6 +201,7 @@ async fn open(
     ];
     let mut response = (headers, Body::from_stream(lines)).into_response();
     response.extensions_mut().insert(EndlessResponse);
+    response.extensions_mut().insert(ChecksOwnAccess);
     Ok(response)
 }
 
@@ -218,7 +221,7 @@ struct LiveStream {
     token: Option<Box<[u8]>>,
     next_overview: Option<Instant>,
     mqtt: Option<RecentCursor>,
-    topic: Option<TopicWatcher>,
+    topic: Option<(Arc<TopicKey>, TopicWatcher)>,
     values: Option<WatchedDevices>,
     _permit: StreamPermit,
 }
@@ -255,7 +258,8 @@ impl LiveStream {
             None => app.auth.refresh(&self.caller.principal)?,
         };
         authorize(&user, self.mqtt.is_some(), self.topic.is_some()).ok()?;
-        Some(user)
+        let may_watch = self.topic.as_ref().is_none_or(|(topic, _)| DataOwner::Queue(topic).may_read(app, &user));
+        may_watch.then_some(user)
     }
 
     fn mqtt_lines(&mut self) -> String {
@@ -273,7 +277,7 @@ impl LiveStream {
     }
 
     fn topic_lines(&self, user: &Principal) -> String {
-        let watched = self.topic.as_ref().map(TopicWatcher::take).unwrap_or_default();
+        let watched = self.topic.as_ref().map(|(_, watcher)| watcher.take()).unwrap_or_default();
         let messages = watched.messages.iter().map(|message| RenderedMessage::new(message.id, &message.stored));
         skipped_line(watched.skipped)
             .into_iter()

@@ -11,12 +11,14 @@ use serde::Serialize;
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 use tidegate_base::notification_frame::{ParsedNotification, find_blank_line};
+use tidegate_core::api::Api;
+use tidegate_core::data_guard::{DataOwner, QUEUE_READ_ROLES, check_history};
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_core::subscriptions::subscription::check_extended_name;
 use tidegate_engine::audit::AUDIT;
 use tidegate_engine::backlog::TopicKey;
-use tidegate_server::access::{Principal, Role};
+use tidegate_server::access::Principal;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
@@ -26,13 +28,13 @@ use tidegate_server::http::routes::HttpRoute;
 
 use crate::api::support::pagination::{limit_parameter, parse_limit};
 use crate::api::topics::topic_key;
-use crate::{AdminRoute, AdminStateExtractor};
+use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// A longer body is truncated, and becomes a string.
 const MAX_BODY_BYTES: usize = 64 << 10;
 
 /// Who may read the messages of subscriptions.
-pub(crate) const READERS: Access = Access::AnyRole(&[Role::TidegateNotificationRead, Role::Notification2Admin]);
+pub(crate) const READERS: Access = Access::AnyRole(&QUEUE_READ_ROLES);
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
     vec![
@@ -63,7 +65,7 @@ async fn list(
     PathParams((persistence, name)): PathParams<(String, String)>,
     uri: Uri,
 ) -> Result<Response, ApiError> {
-    let key = readable_topic(&caller.principal, &persistence, &name)?;
+    let key = readable_topic(&app, &caller.principal, &persistence, &name)?;
     let query = query(&uri);
     reject_unknown_parameters(&query, &["subscriber", "limit"])?;
     let (subscriber, limit) = (parameter(&query, "subscriber"), parse_limit(parameter(&query, "limit"))? as usize);
@@ -81,9 +83,15 @@ async fn list(
 
 /// Checking the name excludes the topics of NGSI-LD. They have other access rules, and the mirror's topic holds the
 /// messages of all tenants.
-pub(crate) fn readable_topic(user: &Principal, persistence: &str, name: &str) -> Result<Arc<TopicKey>, ApiError> {
+pub(crate) fn readable_topic(
+    app: &AdminState,
+    user: &Principal,
+    persistence: &str,
+    name: &str,
+) -> Result<Arc<TopicKey>, ApiError> {
     let key = topic_key(&user.tenant, persistence, name)?;
     check_extended_name("topic", key.owning_output().unwrap_or(name))?;
+    DataOwner::Queue(&key).check_read(app, user)?;
     Ok(key)
 }
 
@@ -115,8 +123,9 @@ pub(super) struct RenderedMessage {
 }
 
 impl RenderedMessage {
+    /// The queue of an output that no longer selects the audit log can still have entries.
     pub(super) fn is_visible_to(&self, user: &Principal) -> bool {
-        self.path.split('/').nth(2) != Some(AUDIT) || user.allows(Role::TidegateAuditRead)
+        self.path.split('/').nth(2) != Some(AUDIT) || check_history(user, Api::Audit).is_ok()
     }
 
     pub(super) fn new(id: Option<u64>, stored: &Bytes) -> Self {

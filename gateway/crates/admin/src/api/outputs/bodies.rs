@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_base::time::timestamps;
 use tidegate_client::failure::ClientFailure;
+use tidegate_core::data_guard::DataOwner;
 use tidegate_engine::output::Output;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::openapi::component;
@@ -122,6 +123,8 @@ impl OutputResponse {
         let settings = output.settings();
         let totals = output.dead_letters.totals();
         let queue = OutputQueueSpec::of(app, output);
+        let owner = DataOwner::Receiver(&output.topic, &output.consumer);
+        let visible = |error: String| owner.visible_error(app, &caller.principal, error);
         Self {
             id: output.id.to_string(),
             url: format!("{}{OUTPUTS_PATH}/{}", caller.base_url, output.id),
@@ -134,10 +137,10 @@ impl OutputResponse {
             skipped: output.skipped(),
             skip_reasons: SkippedMessages::list(app, output),
             dead_letters: DeadLetterCounts { count: totals.count, bytes: totals.bytes, dropped: totals.dropped },
-            operations_error: output.operations_error(),
+            operations_error: output.operations_error().map(visible),
             attempts: failures.attempts,
             failing_since: failures.since_ms.map(timestamps::format_ms),
-            last_error: failures.last_error,
+            last_error: failures.last_error.map(visible),
             owns_queue: queue.is_some(),
             held_messages: queue.is_some().then(|| app.topics.held_statistics(&output.topic, output.id).messages),
             catching_up: ReplayReceiver::find(&app.topics, &output.topic, &output.consumer)

@@ -8,10 +8,10 @@ use hyper::header::{CONTENT_TYPE, HeaderName, LOCATION};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 use serde_json::{Value, json};
-use tidegate_audit::check_output_access;
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
 use tidegate_base::message::Tenant;
+use tidegate_core::data_guard::DataOwner;
 use tidegate_core::error::ApiError;
 use tidegate_core::fields::parse_id;
 use tidegate_core::paging::{PageEnvelope, PageRequest};
@@ -259,7 +259,8 @@ async fn test(
     caller: Caller,
     PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let output = find(&app, &caller, &id)?;
+    let output = find_in_tenant(&app, &caller.principal.tenant, &id)?;
+    DataOwner::Receiver(&output.topic, &output.consumer).check_discard(&app, &caller.principal)?;
     Ok(ok(&OutputAttempt::new(output.send_test(app.clock.now_ms()).await)))
 }
 
@@ -324,13 +325,7 @@ async fn delete(
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-pub(crate) fn find(app: &AdminState, caller: &Caller, id: &str) -> Result<Arc<Output>, ApiError> {
-    let output = find_in_tenant(app, &caller.principal.tenant, id)?;
-    check_output_access(app, &caller.principal, output.id)?;
-    Ok(output)
-}
-
-fn find_in_tenant(app: &AdminState, tenant: &Tenant, id: &str) -> Result<Arc<Output>, ApiError> {
+pub(crate) fn find_in_tenant(app: &AdminState, tenant: &Tenant, id: &str) -> Result<Arc<Output>, ApiError> {
     let output = parse_id(id).and_then(|id| app.outputs.get(tenant, id));
     output.ok_or_else(|| ApiError::not_found("reliable-notification", "There is no such push consumer."))
 }

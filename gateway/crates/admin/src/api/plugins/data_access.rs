@@ -1,46 +1,52 @@
-//! Access checks for a subscription's route, and for its plugins' state and logs, which can quote its messages.
+//! Finds the owner of what the routes for plugins show, and asks the guard about it.
 
 use std::sync::Arc;
 
-use tidegate_audit::check_output_access;
+use tidegate_core::data_guard::DataOwner;
 use tidegate_core::error::ApiError;
 use tidegate_core::subscriptions::lookup;
-use tidegate_core::subscriptions::subscription::ROLE;
 use tidegate_engine::routing_table::SubscriptionRoute;
-use tidegate_ngsi::DEVICE_READ_ROLES;
-use tidegate_server::access::{Principal, Role};
+use tidegate_plugin::{PluginId, PluginUse, UseItem};
+use tidegate_server::access::Principal;
 use tidegate_server::http::caller::Caller;
 
 use crate::AdminState;
 
-/// Looks up a route in the caller's tenant. If it forwards the audit log, the caller must be allowed to read that.
+/// Looks up a route in the caller's tenant, and checks that the caller may read its data.
 pub(crate) fn find_accessible_route(
     app: &AdminState,
     caller: &Caller,
     id: &str,
 ) -> Result<Arc<SubscriptionRoute>, ApiError> {
     let route = lookup::find_route(app, &caller.principal.tenant, id)?;
-    check_output_access(app, &caller.principal, route.id)?;
+    DataOwner::Subscription(route.id).check_read(app, &caller.principal)?;
     Ok(route)
 }
 
-/// Checks that the user may read the messages of a subscription, an output or an NGSI-LD subscription.
-pub(super) fn check_message_access(
+/// Guards an error that is shown for a whole plugin. It belongs to the use that has had it, if that still exists.
+pub(super) fn visible_plugin_error(
     app: &AdminState,
-    user: &Principal,
-    route: &SubscriptionRoute,
-) -> Result<(), ApiError> {
-    user.require(ROLE)?;
-    check_output_access(app, user, route.id)?;
-    if route.topic.is_subscription_owned() {
-        for role in DEVICE_READ_ROLES {
-            user.require(role)?;
-        }
-    }
-    Ok(())
+    viewer: &Principal,
+    plugin: &PluginId,
+    error: Box<str>,
+) -> Box<str> {
+    let has_error = |plugin_use: &PluginUse| {
+        plugin_use.usage().last_fault.is_some_and(|fault| fault.reason == error)
+            || plugin_use.quarantine().is_some_and(|quarantine| quarantine.reason == error)
+    };
+    let uses = app.plugins.uses(Some(&viewer.tenant));
+    let with_error = uses.iter().filter(|plugin_use| plugin_use.plugin() == plugin && has_error(plugin_use));
+    let owner = with_error.map(|plugin_use| owner_of(plugin_use.item())).find(|owner| owner.may_read(app, viewer));
+    owner.unwrap_or(DataOwner::Unknown).visible_error(app, viewer, error)
 }
 
-/// Whether [`check_message_access`] passes for any route. The kind of a deleted subscription is no longer known.
-pub(super) fn may_read_all_messages(user: &Principal) -> bool {
-    [ROLE, Role::TidegateAuditRead].into_iter().chain(DEVICE_READ_ROLES).all(|role| user.allows(role))
+fn owner_of(item: &UseItem) -> DataOwner<'static> {
+    match item {
+        UseItem::Subscription(id) | UseItem::AuditOutput(id) | UseItem::NgsiSubscription(id) => {
+            DataOwner::Subscription(*id)
+        }
+        UseItem::Input(_) => DataOwner::Input,
+        UseItem::Rule(_) => DataOwner::Rule,
+        UseItem::Trial => DataOwner::Unknown,
+    }
 }

@@ -27,7 +27,7 @@ use tidegate_engine::routing_table::SubscriptionRoute;
 use tidegate_engine::subscription_extension::OnFault;
 use tidegate_engine::subscription_state::{StateScope, SubscriptionState};
 use tidegate_plugin::{NewBody, PluginFault, Verdict, World};
-use tidegate_server::access::Role;
+use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::open_enum::OpenEnum;
@@ -36,6 +36,7 @@ use tidegate_server::http::request::{PathParams, json_limits, read_body};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
+use super::data_access::find_accessible_route;
 use super::explain_formats::{FormatLoss, format_losses};
 use super::fresh_instance::{ExplainedStep, FreshInstance, starts_with_state, with_state};
 use super::sample_validation::{self, ValidationFailure};
@@ -172,7 +173,7 @@ async fn explain(
     let tenant = &caller.principal.tenant;
     let (Parts { headers, uri, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
-    let route = lookup::find_route(&app, tenant, &id)?;
+    let route = find_accessible_route(&app, &caller, &id)?;
     let _permit = acquire_permit(&app, tenant)?;
     let limits = json_limits(&app.config);
     let sample = JsonFields::parse(&body, &limits)?;
@@ -184,7 +185,7 @@ async fn explain(
     };
     let index = match_index(&app, &route, &message)?;
     let state = app.routes.existing_state(tenant, route.id);
-    let mut dry_run = DryRun::new(&app, &route, starts_with_state(&uri)?.then_some(state).flatten());
+    let mut dry_run = DryRun::new(&app, &caller.principal, &route, starts_with_state(&uri)?.then_some(state).flatten());
     let mut forwarded = Vec::new();
     if refusal.is_some() {
         dry_run.outcome = MessageOutcome::Refused;
@@ -268,6 +269,7 @@ impl TracedMessage {
 /// Takes a message through the plugins of a subscription.
 struct DryRun<'a> {
     app: &'a AdminState,
+    user: &'a Principal,
     route: &'a SubscriptionRoute,
     /// What the plugins start with, if not with empty state.
     state: Option<Arc<SubscriptionState>>,
@@ -279,9 +281,15 @@ struct DryRun<'a> {
 }
 
 impl<'a> DryRun<'a> {
-    fn new(app: &'a AdminState, route: &'a SubscriptionRoute, state: Option<Arc<SubscriptionState>>) -> Self {
+    fn new(
+        app: &'a AdminState,
+        user: &'a Principal,
+        route: &'a SubscriptionRoute,
+        state: Option<Arc<SubscriptionState>>,
+    ) -> Self {
         Self {
             app,
+            user,
             route,
             state,
             steps: Vec::new(),
@@ -299,9 +307,15 @@ impl<'a> DryRun<'a> {
                 let canary = self.route.canary_for(world, step, &message.source);
                 let store = |scope| Some(self.state.clone()?.read_only_store(scope, self.app.topics.now_ms()));
                 let canary_store = StateScope::of_canary(self.route).and_then(store);
-                let canary = canary.map(|canary| FreshInstance::new(self.app, &canary.instance, true, canary_store));
-                let current =
-                    FreshInstance::new(self.app, instance, false, store(StateScope::of_step(self.route, world, step)));
+                let canary =
+                    canary.map(|canary| FreshInstance::new(self.app, self.user, &canary.instance, true, canary_store));
+                let current = FreshInstance::new(
+                    self.app,
+                    self.user,
+                    instance,
+                    false,
+                    store(StateScope::of_step(self.route, world, step)),
+                );
                 messages = self.run_step(current, canary, messages).await?;
                 if messages.is_empty() {
                     return Ok(messages);

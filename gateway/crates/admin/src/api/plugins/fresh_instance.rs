@@ -16,11 +16,13 @@ use tidegate_core::parameters::parse_flag;
 use tidegate_plugin::{
     PluginError, PluginFault, PluginInstance, StateStore, StatefulEvent, TrialResult, TrialRunner, Verdict, World,
 };
+use tidegate_server::access::Principal;
 use tidegate_server::http::open_enum::OpenEnum;
 use tidegate_server::http::openapi::Parameter;
 use tidegate_server::http::request::query;
 
 use super::all_of;
+use super::trial::hide_unreadable_devices;
 use super::trial_outcome::TrialOutcome;
 use crate::AdminState;
 
@@ -84,6 +86,7 @@ pub(super) fn starts_with_state(uri: &Uri) -> Result<bool, ApiError> {
 /// instantiated yields faults.
 pub(super) struct FreshInstance<'a> {
     app: &'a AdminState,
+    user: &'a Principal,
     instance: &'a PluginInstance,
     is_canary: bool,
     /// The state that the copy starts with, unless that is empty.
@@ -94,11 +97,12 @@ pub(super) struct FreshInstance<'a> {
 impl<'a> FreshInstance<'a> {
     pub(super) fn new(
         app: &'a AdminState,
+        user: &'a Principal,
         instance: &'a PluginInstance,
         is_canary: bool,
         store: Option<Arc<dyn StateStore>>,
     ) -> Self {
-        Self { app, instance, is_canary, store, runner: None }
+        Self { app, user, instance, is_canary, store, runner: None }
     }
 
     /// Calls a filter, transform or processor.
@@ -144,6 +148,7 @@ impl<'a> FreshInstance<'a> {
             Some(runner) => runner,
             None => {
                 let mut runner = plugins.start_trials(tenant, plugin, self.instance.settings()).await?;
+                hide_unreadable_devices(&mut runner, self.user);
                 if let Some(store) = &self.store {
                     runner.start_from(store.clone());
                 }

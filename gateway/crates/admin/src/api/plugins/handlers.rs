@@ -344,7 +344,6 @@ async fn lift_quarantine(app: &AdminState, caller: &Principal, plugins: &[Plugin
         faults.extend(last_fault([&input.active().decoder]).filter(|_| outcome.held > 0));
     }
     let latest_fault = faults.into_iter().max_by_key(|(_, fault)| fault.time_ms);
-    let quarantine = plugins.iter().find_map(|plugin| app.plugins.quarantine().get(tenant, plugin));
     Ok(ok(&PluginRelease {
         lifted: lifted > 0,
         subscriptions,
@@ -352,8 +351,8 @@ async fn lift_quarantine(app: &AdminState, caller: &Principal, plugins: &[Plugin
         passed,
         dropped,
         held,
-        last_fault: latest_fault.map(|(plugin, fault)| RemainingFault::new(&plugin, fault)),
-        quarantine: quarantine.map(|entry| PluginQuarantine::new(entry, caller)),
+        last_fault: latest_fault.map(|(plugin, fault)| RemainingFault::new(app, caller, &plugin, fault)),
+        quarantine: plugins.iter().find_map(|plugin| PluginQuarantine::find(app, caller, plugin)),
     }))
 }
 

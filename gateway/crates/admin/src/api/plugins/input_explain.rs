@@ -19,7 +19,7 @@ use tidegate_engine::decoder_keys::DecoderKeysGuard;
 use tidegate_engine::plugin_state::{StateChanges, StateTable};
 use tidegate_input::{ActiveInput, CreatedDevices, DevicePlan, Input, InputOnFault, PlannedDevice, parse_objects};
 use tidegate_plugin::{PluginFault, Verdict};
-use tidegate_server::access::Role;
+use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::open_enum::OpenEnum;
@@ -169,8 +169,16 @@ async fn explain(
         } else {
             StateTable::new(input.queue.id)
         };
-        let objects =
-            decode(&app, &input, &active, &Arc::new(states), &message, &source, &mut explanation.steps).await?;
+        let objects = decode(
+            &app,
+            &caller.principal,
+            (&input, &active),
+            &Arc::new(states),
+            &message,
+            &source,
+            &mut explanation.steps,
+        )
+        .await?;
         let objects = objects.map_err(|fault| fault.to_string());
         match objects.and_then(|objects| plan_devices(&app, &input, &active, &message, objects)) {
             Ok(devices) => {
@@ -196,8 +204,8 @@ fn no_sample() -> ApiError {
 /// Runs the canary if it covers the source, and the current version unless the canary succeeds.
 async fn decode(
     app: &AdminState,
-    input: &Input,
-    active: &ActiveInput,
+    user: &Principal,
+    (input, active): (&Input, &ActiveInput),
     states: &Arc<StateTable>,
     message: &Arc<RawMessage>,
     source: &SourceId,
@@ -207,8 +215,8 @@ async fn decode(
     let mut no_changes = StateChanges::default();
     let keys = DecoderKeysGuard::new(states, &mut no_changes, app.topics.now_ms());
     let mut decoders: Vec<_> =
-        canary.iter().map(|canary| FreshInstance::new(app, &canary.instance, true, Some(keys.store()))).collect();
-    decoders.push(FreshInstance::new(app, &active.decoder, false, Some(keys.store())));
+        canary.iter().map(|canary| FreshInstance::new(app, user, &canary.instance, true, Some(keys.store()))).collect();
+    decoders.push(FreshInstance::new(app, user, &active.decoder, false, Some(keys.store())));
     let mut objects = Ok(Vec::new());
     for mut decoder in decoders {
         let (mut step, result) = decoder

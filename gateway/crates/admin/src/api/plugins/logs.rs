@@ -10,11 +10,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::time::timestamps::format_ms;
+use tidegate_core::data_guard::DataOwner;
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_engine::plugin_registry::RegistryError;
 use tidegate_plugin::{LogEntry, RecentLog, SourceDirectory as _, World, built_ins};
-use tidegate_server::access::{Principal, Role};
+use tidegate_server::access::Principal;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
@@ -22,7 +23,6 @@ use tidegate_server::http::request::{PathParams, parameter, query};
 use tidegate_server::http::routes::HttpRoute;
 
 use super::TAG;
-use super::data_access::{check_message_access, may_read_all_messages};
 use super::handlers::{READERS, plugin_name};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
@@ -160,11 +160,8 @@ fn render(app: &AdminState, viewer: &Principal, recent: RecentLog) -> PluginLog 
 /// Names the item with this id, or returns `None` if the viewer may not read its data.
 fn visible_origin(app: &AdminState, viewer: &Principal, world: World, id: u64) -> Option<LogOrigin> {
     match world {
-        World::Rule => {
-            let is_visible = viewer.allows(Role::TidegateRuleAdmin) && viewer.allows(Role::MeasurementRead);
-            is_visible.then(|| LogOrigin::new("rule", None, None))
-        }
-        World::Decoder | World::Driver => viewer.allows(Role::TidegateInputAdmin).then(|| {
+        World::Rule => DataOwner::Rule.may_read(app, viewer).then(|| LogOrigin::new("rule", None, None)),
+        World::Decoder | World::Driver => DataOwner::Input.may_read(app, viewer).then(|| {
             let input = app.inputs.list(Some(&viewer.tenant)).into_iter().find(|input| input.queue.id == id);
             LogOrigin::new("input", None, input.map(|input| input.queue.name.to_string()))
         }),
@@ -173,10 +170,10 @@ fn visible_origin(app: &AdminState, viewer: &Principal, world: World, id: u64) -
 }
 
 fn visible_subscription(app: &AdminState, viewer: &Principal, id: u64) -> Option<LogOrigin> {
+    DataOwner::Subscription(id).check_read(app, viewer).ok()?;
     let Some(route) = app.routes.get(&viewer.tenant, id) else {
-        return may_read_all_messages(viewer).then(|| LogOrigin::new("subscription", Some(id.to_string()), None));
+        return Some(LogOrigin::new("subscription", Some(id.to_string()), None));
     };
-    check_message_access(app, viewer, &route).ok()?;
     if let Some(output) = route.topic.owning_output() {
         return Some(LogOrigin::new("output", None, Some(output.to_owned())));
     }

@@ -9,10 +9,10 @@ use tidegate_server::access::Principal;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::open_enum::OpenEnum;
 
+use super::data_access::visible_plugin_error;
 use super::usage::{RecentFault, TenantUsage};
 use super::{PLUGINS_PATH, all_of};
 use crate::AdminState;
-use crate::api::support::read_only::visible_plugin_error;
 
 /// The form of an uploaded plugin's name.
 pub(super) const NAME_PATTERN: &str = "^[a-z][a-z0-9-]{0,63}$";
@@ -185,8 +185,10 @@ impl RuntimeState {
             inputs: inputs.len(),
             rules: app.rules.plugin_users(tenant, plugin).len(),
             held_messages: held_by_routes.chain(held_by_inputs).sum(),
-            usage: TenantUsage::new(app.plugins.usage(tenant, plugin), viewer),
-            quarantine: app.plugins.quarantine().get(tenant, plugin).map(|entry| PluginQuarantine::new(entry, viewer)),
+            usage: TenantUsage::new(app.plugins.usage(tenant, plugin), |error| {
+                visible_plugin_error(app, viewer, plugin, error)
+            }),
+            quarantine: PluginQuarantine::find(app, viewer, plugin),
         }
     }
 }
@@ -202,8 +204,9 @@ pub struct PluginQuarantine {
 }
 
 impl PluginQuarantine {
-    pub(super) fn new(QuarantineEntry { since_ms, reason }: QuarantineEntry, viewer: &Principal) -> Self {
-        Self { since: timestamps::format_ms(since_ms), reason: visible_plugin_error(viewer, reason) }
+    pub(super) fn find(app: &AdminState, viewer: &Principal, plugin: &PluginId) -> Option<Self> {
+        let QuarantineEntry { since_ms, reason } = app.plugins.quarantine().get(&viewer.tenant, plugin)?;
+        Some(Self { since: timestamps::format_ms(since_ms), reason: visible_plugin_error(app, viewer, plugin, reason) })
     }
 }
 
@@ -244,8 +247,9 @@ pub(super) struct RemainingFault {
 }
 
 impl RemainingFault {
-    pub(super) fn new(plugin: &PluginId, fault: LastFault) -> Self {
+    pub(super) fn new(app: &AdminState, viewer: &Principal, plugin: &PluginId, fault: LastFault) -> Self {
         let version = plugin.tenant.as_ref().map(|_| plugin.version);
-        Self { plugin: plugin.name.to_string(), version, fault: fault.into() }
+        let fault = RecentFault::new(fault, |error| visible_plugin_error(app, viewer, plugin, error));
+        Self { plugin: plugin.name.to_string(), version, fault }
     }
 }

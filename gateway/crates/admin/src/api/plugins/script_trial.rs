@@ -102,7 +102,7 @@ async fn try_script(State(app): AdminStateExtractor, caller: Caller, request: Re
     let world = script_world(text("world")?.as_deref().map(parse_world).transpose()?, script.as_bytes())?;
     let spec = TrialSpec::load(&app, &caller, &fields, world).await?;
     let plugin = app.plugins.load_draft(tenant, world, &script).await?;
-    let result = match run_trials(&app, tenant, &plugin, spec).await {
+    let result = match run_trials(&app, &caller.principal, &plugin, spec).await {
         Ok(report) => ScriptTrialResult::Started(Box::new(report)),
         Err(error) => {
             let (field, reason) = find_cause(&app, plugin, error).await?;

@@ -9,10 +9,10 @@ use hyper::Uri;
 use serde_json::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::{SourceId, Tenant};
+use tidegate_core::data_guard::DataOwner;
 use tidegate_core::devices::address::{ambiguous_address, candidates};
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::reject_unknown_parameters;
-use tidegate_core::subscriptions::lookup;
 use tidegate_core::subscriptions::subscription::ROLE;
 use tidegate_engine::audit;
 use tidegate_engine::plugin_state::StateTable;
@@ -30,9 +30,9 @@ use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::TAG;
-use super::data_access::check_message_access;
+use super::data_access::find_accessible_route;
 use super::state_json::{PluginState, PluginStates, StateEntry};
-use crate::api::inputs::{find_input, input_name};
+use crate::api::inputs::{find_input, find_input_to_change, input_name};
 use crate::api::support::pagination::{limit_parameter, parse_limit};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
@@ -158,9 +158,7 @@ fn select_plugins<'a>(route: &'a SubscriptionRoute, place: Option<&str>) -> Resu
 fn find_route(app: &AdminState, caller: &Caller, name: &str) -> Result<Arc<SubscriptionRoute>, ApiError> {
     let tenant = &caller.principal.tenant;
     let ngsi = app.ngsi.subscriptions.list(tenant).into_iter().find(|subscription| &*subscription.id == name);
-    let route = lookup::find_route(app, tenant, ngsi.as_ref().map_or(name, |ngsi| &ngsi.topic.name))?;
-    check_message_access(app, &caller.principal, &route)?;
-    Ok(route)
+    find_accessible_route(app, caller, ngsi.as_ref().map_or(name, |ngsi| &ngsi.topic.name))
 }
 
 /// The first entries, up to [`MAX_LISTED_BYTES`].
@@ -275,9 +273,7 @@ async fn reset(
     uri: Uri,
 ) -> Result<Response, ApiError> {
     let route = find_route(&app, &caller, &id)?;
-    if route.topic.is_subscription_owned() {
-        caller.require(Role::InventoryAdmin)?;
-    }
+    DataOwner::Subscription(route.id).check_discard(&app, &caller.principal)?;
     let query = StateQuery::parse(&uri, &["device", "key", "place"])?;
     let selection = query.selection(&app, &route).await?;
     let plugins = select_plugins(&route, query.place.as_deref())?;
@@ -333,7 +329,7 @@ async fn reset_of_input(
     PathParams(name): PathParams<String>,
     uri: Uri,
 ) -> Result<Response, ApiError> {
-    let input = find_input(&app, &caller, &name)?;
+    let input = find_input_to_change(&app, &caller, &name).await?;
     let query = StateQuery::parse(&uri, &["device", "key"])?;
     audit_reset(&format!("input {name}"), &query);
     let deleted = input.reset_decoder_state(&query.literal_selection()).await?;

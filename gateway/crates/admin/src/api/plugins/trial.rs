@@ -16,6 +16,8 @@ use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
 use tidegate_base::locks::{KeyedPermit, KeyedSemaphore};
 use tidegate_base::message::Tenant;
+use tidegate_core::api::Api;
+use tidegate_core::data_guard::{DataOwner, check_history};
 use tidegate_core::error::ApiError;
 use tidegate_core::fields::parse_id_value;
 use tidegate_core::paging::MAX_PAGE_BYTES;
@@ -23,8 +25,8 @@ use tidegate_core::subscriptions::errors::not_found;
 use tidegate_core::subscriptions::lookup;
 use tidegate_cumulocity::notifications::sample_messages::newest_matching;
 use tidegate_engine::plugin_registry::{EMPTY_SETTINGS, RegistryError};
-use tidegate_plugin::{Plugin, PluginError, World};
-use tidegate_server::access::Role;
+use tidegate_plugin::{Plugin, PluginError, TrialRunner, World};
+use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::open_enum::OpenEnum;
@@ -213,7 +215,8 @@ fn describe_try_plugin() -> Operation {
         .description(
             "Runs messages in order through a dedicated plugin instance. The input is either `messages`, or the \
              newest stored objects that match a subscription's context, source and APIs (ignoring its plugins). Using \
-             a subscription also requires ROLE_NOTIFICATION_2_ADMIN. A decoder gets raw `messages`, or the samples of \
+             a subscription also requires ROLE_NOTIFICATION_2_ADMIN, and the roles to read those objects. Without \
+             ROLE_INVENTORY_READ, the plugin finds no devices. A decoder gets raw `messages`, or the samples of \
              an `input`, which also requires ROLE_TIDEGATE_INPUT_ADMIN. A processor's timers run once after the last \
              message. The test stops after 10 seconds or 16 MiB of results, and `truncated` then gives the reason.",
         )
@@ -236,7 +239,7 @@ async fn try_plugin(
     reject_unknown_fields(&fields)?;
     let plugin = find_plugin(&app, tenant, name, &version).await?;
     let spec = TrialSpec::load(&app, &caller, &fields, plugin.world()).await?;
-    let report = run_trials(&app, tenant, &plugin, spec).await.map_err(to_api_error)?;
+    let report = run_trials(&app, &caller.principal, &plugin, spec).await.map_err(to_api_error)?;
     let id = plugin.id();
     let (plugin, version) = (Some(id.name.to_string()), id.tenant.as_ref().map(|_| id.version));
     Ok(ok(&TrialReport { plugin, version, ..report }))
@@ -284,13 +287,13 @@ async fn load_messages(
         }
         (Some(_), None) => Err(InvalidInput::new("last", "is only for 'subscription'").into()),
         (None, Some(id)) => {
-            // A user who may create subscriptions may also see what they forward.
             let tenant = &caller.require(Role::Notification2Admin)?.tenant;
             let id = match json::string(id, "subscription") {
                 Ok(id_or_name) => lookup::find_route(app, tenant, &id_or_name)?.id,
                 Err(_) => parse_id_value(id, "subscription")?,
             };
             let subscription = app.subscription_index.get(tenant, id).ok_or_else(not_found)?;
+            DataOwner::Subscription(id).check_read(app, &caller.principal)?;
             let last = fields.get("last").map_or(Ok(DEFAULT_LAST), parse_last)?;
             Ok(newest_matching(app, caller, &subscription, last).await?.into_iter().map(Sample::Message).collect())
         }
@@ -303,7 +306,7 @@ async fn load_raw_messages(app: &AdminState, caller: &Caller, fields: &JsonField
     let text = |name| fields.get(name).map(|raw| json::string(raw, name)).transpose();
     let input_name = text("input")?;
     if input_name.is_some() {
-        caller.require(Role::TidegateInputAdmin)?;
+        DataOwner::Input.check_read(app, &caller.principal)?;
     }
     let input = input_name.map(|name| find_input(app, caller, &name)).transpose()?;
     let active = input.as_ref().map(|input| input.active());
@@ -357,15 +360,23 @@ fn parse_samples(
     Ok(messages)
 }
 
+/// The user chooses the source of a message and sees the results, so the plugin finds devices only if the user may.
+pub(super) fn hide_unreadable_devices(runner: &mut TrialRunner, user: &Principal) {
+    if check_history(user, Api::ManagedObjects).is_err() {
+        runner.hide_devices();
+    }
+}
+
 /// Tries the messages in order and then the timers, until the time limit or the response size limit is reached.
 pub(super) async fn run_trials(
     app: &AdminState,
-    tenant: &Tenant,
+    user: &Principal,
     plugin: &Plugin,
     spec: TrialSpec,
 ) -> Result<TrialReport, PluginError> {
     let TrialSpec { samples, settings, decoder, with_bodies } = spec;
-    let trials = app.plugins.start_trials(tenant, plugin, &settings).await?;
+    let mut trials = app.plugins.start_trials(&user.tenant, plugin, &settings).await?;
+    hide_unreadable_devices(&mut trials, user);
     let mut runner = SampleRunner::new(trials, plugin.world(), &decoder, &app.config);
     let mut report = TrialReport {
         plugin: None,

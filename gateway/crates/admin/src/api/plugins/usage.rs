@@ -8,11 +8,12 @@ use axum::response::Response;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::time::timestamps;
+use tidegate_core::data_guard::DataOwner;
 use tidegate_core::error::ApiError;
 use tidegate_core::subscriptions::lookup;
 use tidegate_engine::subscription_extension::{OnFault, PluginRef};
 use tidegate_plugin::{LastFault, PluginFault, PluginInstance, PluginUsage, World};
-use tidegate_server::access::{Principal, Role};
+use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::open_enum::OpenEnum;
@@ -23,7 +24,6 @@ use tidegate_server::http::routes::HttpRoute;
 
 use super::canary_json::PLACE_PATTERN;
 use super::{TAG, all_of};
-use crate::api::support::read_only::visible_plugin_error;
 use crate::{AdminRoute, AdminStateExtractor};
 
 /// A plugin's most recent fault.
@@ -38,9 +38,13 @@ pub(super) struct RecentFault {
     reason: Box<str>,
 }
 
-impl From<LastFault> for RecentFault {
-    fn from(LastFault { time_ms, kind, reason }: LastFault) -> Self {
-        Self { time: timestamps::format_ms(time_ms), kind, reason }
+impl RecentFault {
+    /// `guard` returns what the viewer may see of the reason.
+    pub(super) fn new(
+        LastFault { time_ms, kind, reason }: LastFault,
+        guard: impl FnOnce(Box<str>) -> Box<str>,
+    ) -> Self {
+        Self { time: timestamps::format_ms(time_ms), kind, reason: guard(reason) }
     }
 }
 
@@ -71,8 +75,7 @@ pub struct UsageCounters {
 }
 
 impl UsageCounters {
-    fn new(usage: PluginUsage, viewer: &Principal) -> Self {
-        let visible = |fault: LastFault| LastFault { reason: visible_plugin_error(viewer, fault.reason), ..fault };
+    fn new(usage: PluginUsage, guard: impl FnOnce(Box<str>) -> Box<str>) -> Self {
         let faults = PluginFault::KINDS.into_iter().zip(usage.faults).filter(|(_, count)| *count > 0);
         Self {
             messages: usage.messages,
@@ -82,7 +85,7 @@ impl UsageCounters {
             state_in_instance: usage.has_instance_state.then_some(true),
             faults: faults.map(|(kind, count)| (kind.to_owned(), count)).collect(),
             processor_microseconds: u64::try_from(usage.cpu_time.as_micros()).unwrap_or(u64::MAX),
-            last_fault: usage.last_fault.map(visible).map(RecentFault::from),
+            last_fault: usage.last_fault.map(|fault| RecentFault::new(fault, guard)),
         }
     }
 }
@@ -103,8 +106,8 @@ pub(super) struct TenantUsage {
 }
 
 impl TenantUsage {
-    pub(super) fn new(usage: PluginUsage, viewer: &Principal) -> Self {
-        Self { calls: usage.calls, memory_bytes: usage.memory_bytes, counters: UsageCounters::new(usage, viewer) }
+    pub(super) fn new(usage: PluginUsage, guard: impl FnOnce(Box<str>) -> Box<str>) -> Self {
+        Self { calls: usage.calls, memory_bytes: usage.memory_bytes, counters: UsageCounters::new(usage, guard) }
     }
 }
 
@@ -203,6 +206,7 @@ async fn get(
 ) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
     let route = lookup::find_route(&app, tenant, &id)?;
+    let owner = DataOwner::Subscription(route.id);
     let type_filter = route.filters[..route.implicit_filters].first();
     let usage_of = |instance: &PluginInstance| {
         let mut usage = instance.subscription_usage();
@@ -217,7 +221,7 @@ async fn get(
             version: plugin.tenant.as_ref().map(|_| plugin.version),
             world: instance.plugin().world().into(),
             state_ends_with_settings: state_ends_with_settings(instance),
-            counters: UsageCounters::new(usage, &caller.principal),
+            counters: UsageCounters::new(usage, |error| owner.visible_error(&app, &caller.principal, error)),
         }
     };
     let canary = route.canary.as_ref().zip(route.extension.canary.as_ref());

@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidegate_base::spec;
 use tidegate_core::error::ApiError;
-use tidegate_core::gate;
-use tidegate_core::replay::{Progress, ReplayPhase, ReplayStatus, Replays};
+use tidegate_core::replay::{Progress, ReplayPhase, ReplayStatus, ReplaySubject, Replays};
 use tidegate_core::site;
 use tidegate_engine::audit;
 use tidegate_engine::backlog::ReplayReceiver;
+use tidegate_engine::redaction::HIDDEN_REASON;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, schema};
@@ -22,7 +22,7 @@ use tidegate_server::http::route_access::Access;
 use super::period::plan;
 use crate::api::outputs::ROLE;
 use crate::api::outputs::handlers::{TAG, output_route};
-use crate::api::outputs::powers::{active_powers, check_stream};
+use crate::api::outputs::powers::check_stream;
 use crate::api::support::receivers::{Receiver, ReceiverPath, consumer_route};
 use crate::api::support::request_body::read_object;
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
@@ -94,8 +94,15 @@ async fn get(
     PathParams(path): PathParams<ReceiverPath>,
 ) -> Result<Response, ApiError> {
     let receiver = replay_receiver(&app, &Receiver::find(&app, &caller, &path)?)?;
+    let mut replay = Replays::status(&app, &receiver);
+    // A plugin's error can quote the history.
+    if let Some(error) = replay.as_mut().and_then(|replay| replay.error.as_mut())
+        && ReplaySubject::of_topic(&app, receiver.topic()).authorize(&caller.principal).is_err()
+    {
+        HIDDEN_REASON.clone_into(error);
+    }
     Ok(ok(&ReceiverReplay {
-        replay: Replays::status(&app, &receiver),
+        replay,
         refusal: Replays::check_receiver(&app, &receiver).err().map(|error| error.to_string()),
         time_zone: site::time_zone(&app, &caller.principal.tenant).await?.iana_name().unwrap_or("UTC").to_owned(),
     }))
@@ -119,9 +126,8 @@ async fn start(
     request: Request,
 ) -> Result<Response, ApiError> {
     let ReplayRequest { from, to, dry_run } = spec::parse(&read_object(&app, request, &[]).await?)?;
-    let found = Receiver::find(&app, &caller, &path)?;
+    let found = Receiver::find_to_change(&app, &caller, &path)?;
     if let Receiver::Output(output) = &found {
-        gate::check_use(&app, &caller.principal, &active_powers(&app, output))?;
         check_stream(&app, &caller.principal.tenant, &output.settings().target)?;
     }
     let receiver = replay_receiver(&app, &found)?;
@@ -147,7 +153,7 @@ async fn delete(
     caller: Caller,
     PathParams(path): PathParams<ReceiverPath>,
 ) -> Result<Response, ApiError> {
-    let found = Receiver::find(&app, &caller, &path)?;
+    let found = Receiver::find_to_change(&app, &caller, &path)?;
     let receiver = replay_receiver(&app, &found)?;
     audit::action("cancel-replay", audit_kind(&found), &receiver.name, || json!({}));
     if !Replays::delete(&app, &receiver).await? {

@@ -85,7 +85,7 @@ async fn get(
     PathParams((persistence, name)): PathParams<(String, String)>,
     uri: Uri,
 ) -> Result<Response, ApiError> {
-    let topic = readable_topic(&caller.principal, &persistence, &name)?;
+    let topic = readable_topic(&app, &caller.principal, &persistence, &name)?;
     let query = query(&uri);
     reject_unknown_parameters(&query, &["from", "to"])?;
     let from = parameter(&query, "from").ok_or_else(|| InvalidInput::new("from", "is required, as in from=7d"))?;

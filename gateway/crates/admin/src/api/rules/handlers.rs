@@ -33,7 +33,7 @@ use super::validation::{
 };
 use super::{RESPONSE_FIELDS, ROLE, RULES_PATH, SITE_SETTINGS_PATH, TAG, no_such_rule, with_field_errors};
 use crate::api::support::pagination::{page_response, paginate, raw_json};
-use crate::api::support::read_only::visible_rule_json;
+use crate::api::support::read_only::{hide_unreadable_problem, visible_rule_json};
 use crate::api::support::request_body::read_object;
 use crate::site_file::field_errors::{DocumentError, DocumentPath, FieldError, FieldErrors};
 use crate::site_file::{ItemKind, prepare_manual_change};
@@ -96,6 +96,7 @@ impl SiteTimeZone {
 
 impl RuleResponse {
     fn new(app: &AdminState, caller: &Caller, name: &str, spec: &RuleSpec, mut status: RuleStatus) -> Self {
+        hide_unreadable_problem(app, &caller.principal, spec, &mut status);
         let rule = app.rules.get_compiled(&caller.principal.tenant, name);
         status.runnable = rule.is_some_and(|rule| may_run(app, &caller.principal, &rule));
         let url = format!("{}{RULES_PATH}/{name}", caller.base_url);

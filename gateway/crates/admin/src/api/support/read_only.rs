@@ -2,7 +2,12 @@
 
 use serde::Serialize;
 use serde_json::{Value, json};
+use tidegate_core::App;
+use tidegate_core::api::Api;
+use tidegate_core::data_guard::{DataOwner, check_history};
 use tidegate_engine::redaction::{HIDDEN_REASON, hide_texts};
+use tidegate_rules::runtime::RuleStatus;
+use tidegate_rules::spec::RuleSpec;
 use tidegate_server::access::{Principal, Role};
 
 /// Renders an input, an output or a bridge for a viewer.
@@ -13,20 +18,21 @@ pub(crate) fn visible_json(viewer: &Principal, admin_role: Role, item: &impl Ser
 /// Renders a rule for a viewer. Its definition is public, except for the settings of its plugin.
 pub(crate) fn visible_rule_json(viewer: &Principal, admin_role: Role, rule: &impl Serialize) -> String {
     render(viewer, admin_role, rule, |rule| {
-        let Some(plugin) = rule.get_mut("plugin").filter(|plugin| plugin.is_object()) else { return };
-        plugin["settings"] = json!({});
-        if let Some(problem) = rule.pointer_mut("/status/problem") {
-            *problem = HIDDEN_REASON.into();
+        if let Some(plugin) = rule.get_mut("plugin").filter(|plugin| plugin.is_object()) {
+            plugin["settings"] = json!({});
         }
     })
 }
 
-/// A plugin's error text can quote its settings, its code or a raw message. The administrators of plugins and of what
-/// uses them see it.
-pub(crate) fn visible_plugin_error(viewer: &Principal, reason: Box<str>) -> Box<str> {
-    let roles =
-        [Role::TidegatePluginAdmin, Role::Notification2Admin, Role::TidegateInputAdmin, Role::TidegateRuleAdmin];
-    if roles.into_iter().any(|role| viewer.allows(role)) { reason } else { HIDDEN_REASON.into() }
+/// A rule's problem can quote its values. That of a rule with a plugin can also quote the plugin's settings or state.
+pub(crate) fn hide_unreadable_problem(app: &App, viewer: &Principal, spec: &RuleSpec, status: &mut RuleStatus) {
+    let is_readable = match spec.plugin {
+        Some(_) => DataOwner::Rule.may_read(app, viewer),
+        None => check_history(viewer, Api::Measurements).is_ok(),
+    };
+    if !is_readable && let Some(problem) = &mut status.summary.problem {
+        HIDDEN_REASON.clone_into(problem);
+    }
 }
 
 /// Administrators get the item without a tree, which would change the digits of its numbers.

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use serde::Deserialize;
+use tidegate_core::data_guard::DataOwner;
 use tidegate_core::error::ApiError;
 use tidegate_core::subscriptions::subscription::check_extended_name;
 use tidegate_engine::backlog::TopicKey;
@@ -13,7 +14,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::openapi::Parameter;
 use tidegate_server::http::routes::HttpRoute;
 
-use crate::api::outputs::handlers::find;
+use crate::api::outputs::handlers::find_in_tenant;
 use crate::api::topics::TOPICS_PATH;
 use crate::{AdminRoute, AdminState};
 
@@ -32,11 +33,27 @@ pub(crate) enum Receiver {
 }
 
 impl Receiver {
-    /// Also checks that the caller may manage the receiver.
+    /// Also checks that the caller may read the receiver's data.
     pub(crate) fn find(app: &AdminState, caller: &Caller, path: &ReceiverPath) -> Result<Self, ApiError> {
-        match &path.id {
-            Some(id) => find(app, caller, id).map(Self::Output),
-            None => find_consumer(app, caller, path).map(Self::Consumer),
+        let receiver = match &path.id {
+            Some(id) => Self::Output(find_in_tenant(app, &caller.principal.tenant, id)?),
+            None => Self::Consumer(find_consumer(app, caller, path)?),
+        };
+        receiver.as_owner().check_read(app, &caller.principal)?;
+        Ok(receiver)
+    }
+
+    /// Also checks that the caller may discard the receiver's data, or send it some.
+    pub(crate) fn find_to_change(app: &AdminState, caller: &Caller, path: &ReceiverPath) -> Result<Self, ApiError> {
+        let receiver = Self::find(app, caller, path)?;
+        receiver.as_owner().check_discard(app, &caller.principal)?;
+        Ok(receiver)
+    }
+
+    fn as_owner(&self) -> DataOwner<'_> {
+        match self {
+            Self::Output(output) => DataOwner::Receiver(&output.topic, &output.consumer),
+            Self::Consumer(list) => DataOwner::Receiver(list.topic.key(), &list.consumer),
         }
     }
 }

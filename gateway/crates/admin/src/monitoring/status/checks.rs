@@ -89,7 +89,7 @@ pub(super) fn collect_status(
     sections
         .push(StatusSection::new(Component::Bridges, check_bridges(&app.bridges.summaries(tenant_filter), principal)));
     let inputs = app.inputs.list(tenant_filter);
-    let (summary, mut problems) = check_inputs(&inputs, principal, app.clock.now_ms());
+    let (summary, mut problems) = check_inputs(app, &inputs, principal);
     problems.extend(check_identities(app, &inputs, principal).into_iter().map(StatusProblem::from));
     sections.push(StatusSection::new(Component::Inputs, (summary, problems)));
     sections.push(StatusSection::new(Component::Rules, check_rules(app, principal)));
@@ -109,7 +109,7 @@ pub(super) fn collect_status(
     problems.extend(dead_letters.iter().filter_map(|list| check_dead_letters(list, &names)));
     problems.extend(check_unfed_consumers(app, topic_stats, &names));
     sections.push(StatusSection::new(Component::Consumers, (summary, problems)));
-    sections.push(StatusSection::new(Component::Endpoints, check_endpoints(endpoints, principal, &names)));
+    sections.push(StatusSection::new(Component::Endpoints, check_endpoints(app, endpoints, principal, &names)));
     sections.push(StatusSection::new(Component::Losses, check_losses(app, principal, &names)));
     let mut withdrawals = app.outputs.gateway_ids().withdrawals();
     withdrawals.retain(|withdrawal| sees_all_tenants || withdrawal.tenant == *own_tenant);

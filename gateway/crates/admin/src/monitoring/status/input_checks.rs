@@ -8,9 +8,12 @@ use tidegate_base::problems::{Condition, ItemKind, Subject};
 use tidegate_base::telemetry::escape_controls;
 use tidegate_base::text::shorten;
 use tidegate_base::time::timestamps::format_duration;
+use tidegate_core::App;
+use tidegate_core::data_guard::DataOwner;
 use tidegate_input::{Input, InputStatistics};
-use tidegate_server::access::{Principal, Role};
+use tidegate_server::access::Principal;
 
+use super::quotes::may_quote;
 use super::{
     REFUSAL_WARNING_PERIOD, StatusProblem, StatusProblems, abbreviate_list, format_bytes, pluralize, tenant_suffix,
 };
@@ -22,7 +25,7 @@ const STATES: [Condition; 6] =
     [Condition::Failing, Condition::Silent, Condition::Dropped, Condition::Refused, Condition::Behind, Condition::Held];
 
 /// Returns the summary and the problems of `inputs`, as `viewer` may see them.
-pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i64) -> (String, Vec<StatusProblem>) {
+pub(super) fn check_inputs(app: &App, inputs: &[Arc<Input>], viewer: &Principal) -> (String, Vec<StatusProblem>) {
     if inputs.is_empty() {
         return (String::new(), Vec::new());
     }
@@ -32,11 +35,12 @@ pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i6
     let mut dropped = 0;
     let mut refused = 0;
     let mut set_aside = 0;
+    let now_ms = app.clock.now_ms();
     for input in inputs {
         let tenant = &input.queue.tenant;
         let name = &input.queue.name;
         let statistics = input.queue.statistics();
-        let sees_errors = sees_payloads(input, viewer);
+        let sees_errors = may_quote(app, viewer, tenant, DataOwner::Input);
         let suffix = tenant_suffix(tenant, viewer);
         let peer = input.active().spec.source.peer_name();
         let to_problem = |(state, text)| {
@@ -77,14 +81,8 @@ pub(super) fn check_inputs(inputs: &[Arc<Input>], viewer: &Principal, now_ms: i6
     if !names.is_empty() {
         summary += &format!("; notices for {}: see `tidegate input show NAME`", abbreviate_list(&names));
     }
-    summary += &describe_shared_values(inputs, viewer);
+    summary += &describe_shared_values(app, inputs, viewer);
     (summary, problems)
-}
-
-/// Errors and the names of values can quote payloads, which the metrics and statistics roles may not read.
-fn sees_payloads(input: &Input, viewer: &Principal) -> bool {
-    (input.queue.tenant == viewer.tenant && viewer.allows(Role::TidegateInputAdmin))
-        || viewer.allows(Role::TidegateOperator)
 }
 
 /// Finds ordinary inputs that write discovered values. An announcement can give a value another unit or meaning.
@@ -113,8 +111,9 @@ fn check_overlaps(inputs: &[Arc<Input>], viewer: &Principal) -> Vec<StatusProble
 }
 
 /// Names the first pair of inputs that write the same values. The notices have any further ones.
-fn describe_shared_values(inputs: &[Arc<Input>], viewer: &Principal) -> String {
-    let visible = inputs.iter().filter(|input| sees_payloads(input, viewer));
+fn describe_shared_values(app: &App, inputs: &[Arc<Input>], viewer: &Principal) -> String {
+    // The names of values come from payloads.
+    let visible = inputs.iter().filter(|input| may_quote(app, viewer, &input.queue.tenant, DataOwner::Input));
     let Some(mut shared) = visible.map(|input| input.shared_values()).find(|shared| !shared.is_empty()) else {
         return String::new();
     };
@@ -251,6 +250,8 @@ fn check_entities(name: &str, statistics: &InputStatistics) -> StatusProblems {
 
 #[cfg(test)]
 mod tests {
+    use tidegate_core::App;
+    use tidegate_core::data_guard::DataOwner;
     use tidegate_input::InputFault;
 
     use super::*;

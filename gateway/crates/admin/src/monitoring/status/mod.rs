@@ -18,6 +18,7 @@ mod mqtt_checks;
 mod output_checks;
 mod plugin_checks;
 mod publication_checks;
+mod quotes;
 mod remedies;
 mod replay_checks;
 mod report;

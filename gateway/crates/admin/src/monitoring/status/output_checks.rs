@@ -5,13 +5,16 @@ use std::sync::Arc;
 use tidegate_base::problems::Condition;
 use tidegate_base::time::timestamps::format_duration;
 use tidegate_client::failure::without_response_body;
+use tidegate_core::App;
+use tidegate_core::data_guard::DataOwner;
 use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::dead_letters::DeadLetterTotals;
 use tidegate_engine::output::kinds::home_assistant::PendingWithdrawal;
 use tidegate_engine::output::loop_detection::FeedbackLoop;
-use tidegate_server::access::{Principal, Role};
+use tidegate_server::access::Principal;
 
 use super::display_names::DisplayNames;
+use super::quotes::may_quote;
 use super::{StatusProblem, StatusProblems, format_bytes, pluralize, tenant_suffix};
 use crate::monitoring::endpoint_health::{EndpointHealth, FailingEndpoint, OutputHealth};
 
@@ -20,23 +23,21 @@ const ENDPOINT_STATES: [Condition; 4] =
     [Condition::Failing, Condition::Dropped, Condition::Rejected, Condition::Paused];
 
 pub(super) fn check_endpoints(
+    app: &App,
     endpoints: &EndpointHealth,
     viewer: &Principal,
     names: &DisplayNames<'_>,
 ) -> (String, Vec<StatusProblem>) {
-    // An endpoint's response can quote a message, which the metrics and statistics roles may not read.
-    let sees_errors = |topic: &TopicKey| {
-        (topic.tenant == viewer.tenant && viewer.allows(Role::Notification2Admin))
-            || viewer.allows(Role::TidegateOperator)
-    };
+    let sees_errors =
+        |topic: &TopicKey, name: &str| may_quote(app, viewer, &topic.tenant, DataOwner::Receiver(topic, name));
     let to_problem = |FailingEndpoint { topic, consumer, description }: &FailingEndpoint| {
-        let description = if sees_errors(topic) { description } else { without_response_body(description) };
+        let description = if sees_errors(topic, consumer) { description } else { without_response_body(description) };
         names.consumer_problem(topic, consumer, Condition::Failing, description)
     };
     let EndpointHealth { outputs, subscriptions, failing } = endpoints;
     let mut problems: Vec<_> = failing.iter().map(to_problem).collect();
     for output in outputs {
-        let found = check_output(output, sees_errors(&output.topic)).into_iter();
+        let found = check_output(output, sees_errors(&output.topic, &output.consumer)).into_iter();
         problems
             .extend(found.map(|(state, text)| names.consumer_problem(&output.topic, &output.consumer, state, &text)));
     }

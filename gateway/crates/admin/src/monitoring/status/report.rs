@@ -164,7 +164,7 @@ pub(crate) fn report(
 pub(crate) enum ProblemViewer {
     /// As much as a user without roles sees.
     Anybody,
-    /// As much as the tenant's administrator sees, but nothing of other tenants.
+    /// As much as the tenant's administrator sees, but nothing of other tenants or of the audit log.
     Administrator,
 }
 
@@ -187,7 +187,8 @@ pub(crate) fn tenant_problems(
 ) -> Vec<TenantProblem> {
     let mut principal = Caller::internal(tenant, "").principal;
     if viewer == ProblemViewer::Administrator {
-        let is_local = |role: &Role| !matches!(role, Role::TidegateOperator | Role::TidegateMetricsRead);
+        let is_local =
+            |role: &Role| !matches!(role, Role::TidegateOperator | Role::TidegateMetricsRead | Role::TidegateAuditRead);
         principal.roles = Roles::all_for_tenant(tenant).iter().filter(is_local).collect();
     }
     let (mut sections, _) = run_checks(app, &principal, shared, topics, endpoints);

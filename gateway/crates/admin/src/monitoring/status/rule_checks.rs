@@ -2,8 +2,10 @@
 
 use tidegate_base::problems::{Condition, ItemKind, Subject};
 use tidegate_base::text::shorten;
-use tidegate_server::access::{Principal, Role};
+use tidegate_core::data_guard::DataOwner;
+use tidegate_server::access::Principal;
 
+use super::quotes::may_quote;
 use super::{StatusProblem, labelled_rule, pluralize, problem_sentence, sees_all_tenants, tenant_suffix};
 use crate::AdminState;
 
@@ -15,9 +17,7 @@ pub(super) fn check_rules(app: &AdminState, viewer: &Principal) -> (String, Vec<
     let mut problems = Vec::new();
     let only_tenant = (!sees_all_tenants(viewer)).then_some(&viewer.tenant);
     for (tenant, name, reason) in tokio::runtime::Handle::current().block_on(app.rules.problems(only_tenant)) {
-        let is_own = tenant == viewer.tenant;
-        // A reason can quote values, which the metrics and statistics roles may not read.
-        let sees_reason = (is_own && viewer.allows(Role::TidegateRuleAdmin)) || viewer.allows(Role::TidegateOperator);
+        let sees_reason = may_quote(app, viewer, &tenant, DataOwner::Rule);
         // A safe command outlasts its rule.
         let spec = app.rules.get(&tenant, &name);
         let (prefix, hint) = match spec {

@@ -256,7 +256,7 @@ impl Authenticator {
         self.0.state().users.account_id(&principal.tenant, &principal.user)
     }
 
-    /// Signals the removal of a user. `None` if that has happened already.
+    /// Signals that a user is removed, or loses the role for consumer tokens. `None` if that has happened already.
     pub(super) fn removal_of(&self, tenant: &Tenant, id: AccountId) -> Option<CancellationToken> {
         self.0.state().users.removal_of(tenant, id)
     }
