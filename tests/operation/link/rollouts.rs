@@ -134,6 +134,53 @@ async fn a_faulty_filter_stops_at_the_first_site_which_goes_back_and_loses_nothi
 }
 
 #[tokio::test]
+async fn going_back_restores_tables_with_their_plugins_and_takes_back_access() {
+    let centre = Gateway::start().await;
+    let switches = FaultSwitches::new();
+    let mut north = Site::managed(&centre, "north", switches.gateway()).await;
+    let mut endpoint = MockEndpoint::start().await;
+    let source = format!(
+        "{SITE_FILE}[plugins.above]\nfile = 'above.js'\n[tables.limits]\nfile = 'limits.csv'\n\
+         [inputs.spare]\ntopic = 'spare'\ndecoder.plugin = 'senml'\n\
+         [outputs.hook]\nuri = '{}'\nfilters = [{{ plugin = 'above' }}]\n",
+        endpoint.url("/")
+    );
+    let write_files = |body: &str, limit: u32| {
+        let script =
+            format!("import {{ lookup }} from 'tidegate'; export default function filter(message) {{ {body} }}");
+        fs::write(centre.path("above.js"), script).unwrap();
+        fs::write(centre.path("limits.csv"), format!("id,limit\nall,{limit}\n")).unwrap();
+    };
+    write_files("return message.values.Count > lookup('limits', 'all').limit;", 0);
+    cli(&centre, &create(&centre, &source, "--trial 0 --wait")).await;
+
+    write_files("throw new Error('a typing error');", 9000);
+    fs::write(centre.path("senml.js"), "export function onMessage() { return []; }").unwrap();
+    let access = "[mqtt.permissions.'(anonymous)']\nsubscribe = ['#']\n[destinations.'127.0.0.1:9']";
+    let failing = format!("{source}{access}\n[plugins.senml]\nfile = 'senml.js'\nworld = 'decoder'");
+    let traces = async |site: &Site| {
+        let mut traces = Vec::new();
+        for (path, part) in [
+            ("/user/edge/users", "(anonymous)"),
+            ("/tidegate/v1/allowed-destinations", "127.0.0.1:9\""),
+            ("/tidegate/v1/inputs/spare", "\"version\":1"),
+        ] {
+            traces.push(site.gateway.get(path).await.expect(200).text().contains(part));
+        }
+        traces
+    };
+    switches.hold("revision-on-trial");
+    cli(&centre, &create(&centre, &failing, "--trial 10m")).await;
+    switches.reached("revision-on-trial").await;
+    assert_eq!(traces(&north).await, [true; 3]);
+    north.report(json!({"Count": 4711})).await;
+    switches.release("revision-on-trial");
+    wait_for_site(&centre, "north", json!({"state": "failed", "running": 1})).await;
+    while !endpoint.next().await.text().contains("4711") {}
+    assert_eq!(traces(&north).await, [false; 3]);
+}
+
+#[tokio::test]
 async fn a_site_goes_back_from_a_revision_that_cuts_its_link_also_across_power_cuts() {
     let centre = Gateway::start().await;
     let switches = FaultSwitches::new();

@@ -12,7 +12,9 @@ use crate::storage::database::fill_store;
 
 const PRUNE: &str = "/tidegate/v1/site?prune=true";
 /// The sections that decide what rules read and do.
-const CONTROL: [&str; 5] = ["tables", "devices", "inputs", "site", "rules"];
+const CONTROL: [&str; 4] = ["devices", "inputs", "site", "rules"];
+/// Those that decide what filters and transforms read.
+const LOOKUPS: [&str; 2] = ["tables", "subscriptions"];
 /// Each commit passes this fault point before it writes.
 const BEFORE_COMMIT: &str = "before-commit";
 
@@ -150,8 +152,10 @@ async fn a_failure_of_any_commit_leaves_the_old_site_or_the_new_one_and_rules_se
         switches.release(BEFORE_COMMIT);
         let (status, message) = response.await.unwrap().unwrap();
         let export = get(gateway, SITE).await;
-        let has_control_of = |site: &Value| CONTROL.iter().all(|section| export[section] == site[section]);
-        assert!(has_control_of(old) || has_control_of(new), "{context}: {export}");
+        for sections in [&CONTROL[..], &LOOKUPS] {
+            let has_sections_of = |site: &Value| sections.iter().all(|section| export[section] == site[section]);
+            assert!(has_sections_of(old) || has_sections_of(new), "{context}: {export}");
+        }
         let is_accepted = message.contains("applies the rest as soon as it can");
         assert!(is_accepted || status == 200 || message.contains("Nothing was changed"), "{context}: {message}");
         assert_eq!(is_unfinished(&get(gateway, "/tidegate/v1/status").await), is_accepted, "{context}");

@@ -2,8 +2,10 @@
 
 mod first_start;
 mod interruptions;
+mod plugin_names;
 mod restarts;
 mod setup_hash;
+mod table_changes;
 mod variables;
 
 use std::fs;

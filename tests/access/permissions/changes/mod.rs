@@ -1,6 +1,7 @@
 //! A change of the set-up needs the rights for its effects, by every route.
 
 mod fields;
+mod names;
 mod table;
 
 use std::collections::BTreeSet;

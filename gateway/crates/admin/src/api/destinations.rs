@@ -123,16 +123,24 @@ async fn delete(
     PathParams(text): PathParams<String>,
 ) -> Result<StatusCode, ApiError> {
     let destination = parse(&text)?;
-    let _guard = allowed(&app).update_lock.lock().await;
-    if allowed(&app).get(&destination).is_none() {
+    if !remove(&app, &destination).await? {
         return Err(ApiError::not_found("general", format!("{destination} is not an allowed destination.")));
+    }
+    tracing::info!(%destination, user = &*caller.principal.user, "removed an allowed destination");
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Returns whether the destination was allowed.
+pub(crate) async fn remove(app: &AdminState, destination: &Destination) -> Result<bool, ApiError> {
+    let _guard = allowed(app).update_lock.lock().await;
+    if allowed(app).get(destination).is_none() {
+        return Ok(false);
     }
     let sql = "DELETE FROM allowed_destination WHERE destination = ?";
     audit::action("delete", "destination", &destination.to_string(), || json!({}));
-    app.writer.delete_rows(vec![statement(sql, &destination)]).await?;
-    allowed(&app).remove(&destination);
-    tracing::info!(%destination, user = &*caller.principal.user, "removed an allowed destination");
-    Ok(StatusCode::NO_CONTENT)
+    app.writer.delete_rows(vec![statement(sql, destination)]).await?;
+    allowed(app).remove(destination);
+    Ok(true)
 }
 
 fn parse(text: &str) -> Result<Destination, InvalidInput> {

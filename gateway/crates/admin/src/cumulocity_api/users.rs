@@ -154,12 +154,18 @@ pub(crate) async fn delete(
     PathParams((tenant, name)): PathParams<(String, String)>,
 ) -> Result<Response, ApiError> {
     let tenant = own_tenant(&caller, &tenant)?;
-    let _guard = app.account_locks.lock(tenant.clone()).await;
-    let statements = user_table(&app, tenant).remove(&name).await?;
-    app.writer.delete_rows(statements).await?;
-    app.auth.remove_user(tenant, &name);
-    app.broker.remove_user(tenant, &name).await;
+    remove_user(&app, tenant, &name).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// Deletes a user, and closes its connections.
+pub(crate) async fn remove_user(app: &AdminState, tenant: &Tenant, name: &str) -> Result<(), ApiError> {
+    let _guard = app.account_locks.lock(tenant.clone()).await;
+    let statements = user_table(app, tenant).remove(name).await?;
+    app.writer.delete_rows(statements).await?;
+    app.auth.remove_user(tenant, name);
+    app.broker.remove_user(tenant, name).await;
+    Ok(())
 }
 
 /// GET `/user/currentUser`: returns the caller with their effective roles.

@@ -15,6 +15,7 @@ use tidegate_fleet::rollouts::{AttemptState, Manifest, RevisionFiles, RevisionOf
 use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_server::http::open_enum::OpenEnum;
 
+use super::added_access;
 use super::health::{self, FaultCounts};
 use super::state::{Installation, StoredRevisions, Trial, describe_item, load_previous_setup};
 use crate::AdminState;
@@ -229,12 +230,14 @@ pub(super) async fn begin(
     earlier_failures.retain(|_, failure| !failure.concerns(&state.current.removed));
     let earlier_failures = earlier_failures.into_keys().collect();
     let earlier_items = present.names().cloned().collect();
+    let new_guests = added_access::new_guests(app, &next.described).await?;
     state.trial = Some(Trial {
         next,
         is_applied: false,
         kept,
         earlier_edits,
         earlier_items,
+        new_guests,
         earlier_failures,
         earlier_file: file_hash(app).await?,
         starts: 0,
@@ -302,7 +305,10 @@ async fn apply_trial(app: &AdminState, rendered: Option<Rendered>) -> Result<(),
         };
         let mut removed = trial.next.removed.clone();
         let has_trial = offer.options.trial_seconds > 0;
-        removed.retain(|(kind, _)| !has_trial || !RECEIVERS.contains(kind));
+        // The plugins of a receiver that stays can still read the tables.
+        let keeps_tables = removed.iter().any(|(kind, _)| matches!(kind, ItemKind::Output | ItemKind::Subscription));
+        let stays = |kind: &ItemKind| RECEIVERS.contains(kind) || (keeps_tables && *kind == ItemKind::Table);
+        removed.retain(|(kind, _)| !has_trial || !stays(kind));
         let data = if offer.options.prune && !has_trial { DataPolicy::Delete } else { DataPolicy::Keep };
         let report = rendered.apply(app, &offer, rendered.step(&trial.kept, &removed, data)).await?;
         Ok::<_, Refusal>(rendered.file.warning_lines(report.warnings))
@@ -390,10 +396,11 @@ async fn go_back(app: &AdminState, trial: Trial) -> Result<(), Refusal> {
         step.apply(app).await.map_err(|error| match error {
             DocumentError::Failed(error) => error.into(),
             invalid @ DocumentError::Invalid(_) => Refusal::from(vec![invalid.to_string()]),
-        })
+        })?;
+        Ok::<_, Refusal>(added_access::revoke(app, &trial).await?)
     };
     match audited(app, offer, restoring).await {
-        Ok(_) => {}
+        Ok(()) => {}
         Err(refusal) if refusal.is_temporary => return Err(refusal),
         Err(refusal) => {
             let reason = format!("cannot go back from revision {}: {}", offer.revision, refusal.lines.join("; "));

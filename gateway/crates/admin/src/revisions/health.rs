@@ -192,6 +192,7 @@ mod tests {
             kept: BTreeSet::new(),
             earlier_edits: BTreeSet::new(),
             earlier_items: [input("good"), input("broken")].into(),
+            new_guests: Vec::new(),
             earlier_failures: ["broken".to_owned()].into(),
             earlier_file: None,
             starts: 0,

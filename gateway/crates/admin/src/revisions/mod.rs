@@ -8,6 +8,7 @@
 //! Each step is stored before it takes effect (`state.rs`), and can be repeated. So a start continues where a power cut
 //! has interrupted it, and needs no link for that. The work has its own task, because a revision can replace the link.
 
+mod added_access;
 mod attempt;
 mod health;
 mod link;

@@ -67,6 +67,9 @@ pub(super) struct Trial {
     pub(super) earlier_edits: ItemNames,
     /// The items from before the revision.
     pub(super) earlier_items: ItemNames,
+    /// The guest users that the revision creates.
+    #[serde(default)]
+    pub(super) new_guests: Vec<String>,
     /// What was already failing before the revision.
     pub(super) earlier_failures: BTreeSet<String>,
     /// The hash of the file from before the revision.

@@ -140,6 +140,7 @@ impl<'a> Plan<'a> {
         records.keep_disabled(&mut planner, options.occasion, &mut items, &mut described);
         planner.trusts_rules = options.trusts_rules;
         planner.data = options.data;
+        planner.occasion = options.occasion;
         if options.data != DataPolicy::Delete {
             planner.stopped = records.stopped_items(app);
             let query = sqlx::query_scalar("SELECT DISTINCT owner FROM plugin_state");
@@ -147,12 +148,32 @@ impl<'a> Plan<'a> {
         }
         plan(&mut planner, items, compiled_digests).await?;
         described.extend(planner.disabled.iter().map(|item| (item.clone(), false)));
-        let Planner { errors, warnings, mut changes, mut steps, mut control, files, unchanged, undescribed, .. } =
-            planner;
+        let Planner {
+            errors,
+            warnings,
+            mut changes,
+            mut steps,
+            mut control,
+            mut table_step,
+            files,
+            unchanged,
+            undescribed,
+            ..
+        } = planner;
         errors.into_result()?;
 
         let route_loss = RouteLoss::Inputs(std::mem::take(&mut control.input_losses));
-        let is_one_commit = steps.is_empty() && control.is_one_commit();
+        let has_both = !control.changes.is_empty() && !table_step.changes.is_empty();
+        let is_one_commit = steps.is_empty() && !has_both && control.is_one_commit();
+        if !table_step.changes.is_empty() {
+            let order = ChangeOrder::Storing(ItemKind::Table);
+            let changes = std::mem::take(&mut table_step.changes);
+            steps.push(PlannedStep {
+                order,
+                changes,
+                work: Box::pin(table_step.commit(app, &caller.principal.tenant)),
+            });
+        }
         if !control.changes.is_empty() {
             let order = ChangeOrder::Storing(ItemKind::Input);
             let changes = std::mem::take(&mut control.changes);
@@ -290,7 +311,7 @@ async fn plan(
     let mut take = |kind: ItemKind| items.remove(&kind).unwrap_or_default();
     destinations::plan(planner, take(ItemKind::Destination));
     let catalog = plugins::plan(planner, take(ItemKind::Plugin), compiled_digests).await?;
-    tables::plan_and_prune(planner, table_items).await;
+    let undescribed_tables = tables::plan(planner, table_items).await?;
     let file_streams = streams::plan(planner, take(ItemKind::Stream));
     let topic_items = take(ItemKind::Topic);
     inputs::plan(planner, take(ItemKind::Input), &catalog, &file_streams).await?;
@@ -308,6 +329,7 @@ async fn plan(
     inputs::prune(planner).await?;
     outputs::prune(planner);
     subscriptions::prune(planner).await?;
+    tables::prune(planner, undescribed_tables);
     topics::plan_and_prune(planner, topic_items);
     streams::prune(planner, &file_streams);
     plugins::prune(planner, &catalog);

@@ -1,11 +1,10 @@
-//! The changes of a site file that decide what rules read and do: lookup tables, device settings, inputs, `[site]` and
-//! the rules. They are one commit, so rules never run on half of a file. That includes deletions.
+//! The changes of a site file that decide what rules read and do: device settings, inputs, `[site]` and the rules.
+//! They are one commit, so rules never run on half of a file. That includes deletions.
 
 use tidegate_core::devices::settings::changes::SettingsEdit;
 use tidegate_core::error::ApiError;
 use tidegate_core::prepared_change::PreparedChange;
 use tidegate_core::site::SiteSettings;
-use tidegate_engine::tables::TableEdit;
 use tidegate_input::command::InputLoss;
 use tidegate_input::{InputDefinition, InputEdit};
 use tidegate_rules::runtime::RuleEdit;
@@ -14,14 +13,12 @@ use tidegate_server::http::caller::Caller;
 
 use super::planned_plugin::PlannedPluginRef;
 use crate::AdminState;
-use crate::api::tables::retry_after_uploads;
 
 /// The changes that share the commit of the rules. Their plugins may not be stored yet.
 #[derive(Default)]
 pub(super) struct ControlPlan {
     /// Their descriptions.
     pub(super) changes: Vec<String>,
-    pub(super) tables: TableEdit,
     pub(super) device_settings: SettingsEdit,
     pub(super) inputs: Vec<(InputDefinition, PlannedPluginRef)>,
     pub(super) disabled_inputs: Vec<InputDefinition>,
@@ -57,12 +54,8 @@ impl ControlPlan {
 
         let mut inputs = app.inputs.prepare(user, input_edit).await?;
         let mut device_settings = self.device_settings.prepare(app, caller).await?;
-        let previous_tables = app.tables.loaded().list(&user.tenant);
-        let mut tables = app.tables.prepare(&user.tenant, self.tables, app.clock.now_ms()).await?;
-        let mut others: [&mut dyn PreparedChange; 3] = [&mut tables, &mut device_settings, &mut inputs];
+        let mut others: [&mut dyn PreparedChange; 2] = [&mut device_settings, &mut inputs];
         let committed = app.rules.edit_with(user, rule_edit, &mut others).await;
-        drop(tables);
-        retry_after_uploads(app, &user.tenant, &previous_tables);
         inputs.resume().await;
         committed?;
         device_settings.rename_devices().await

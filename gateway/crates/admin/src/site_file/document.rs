@@ -17,8 +17,8 @@ const BELONGS_IN_CONFIGURATION: &str = "belongs in the configuration file, which
 pub(super) const SETTINGS_NAME: &str = "settings";
 
 /// The kinds of items, in the order in which they are created and updated. Whatever receives messages comes before
-/// what sends them, so that no message gets past. Deletions run in the reverse order. Tables, device settings, `[site]`
-/// and rules change together with the inputs.
+/// what sends them, so that no message gets past. Deletions run in the reverse order. Device settings, `[site]` and rules
+/// change together with the inputs, and tables together with the plugins that read them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(inline)]

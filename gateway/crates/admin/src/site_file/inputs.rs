@@ -18,7 +18,7 @@ use super::field_errors::{DocumentPath, Fields, into_fields, to_text};
 use super::input_naming;
 use super::plan::{Planner, SiteFileChange, is_refusal};
 use super::planned_plugin::PlannedPluginRef;
-use super::plugin_refs::{PluginCatalog, PluginLabels};
+use super::plugin_refs::{BUILT_IN_FIELD, PluginCatalog, PluginLabels};
 use super::secrets::{SecretForm, SecretPath};
 use super::streams::SiteFileStreams;
 use crate::AdminState;
@@ -49,9 +49,11 @@ pub(super) async fn plan(
         let secrets = take_secrets(planner, &path, &mut fields);
         let (world, decoder) = take_plugin(&mut fields);
         let mut named = decoder.as_ref().and_then(|decoder| serde_json::from_str(&decoder.to_string()).ok());
-        let mut decoder = decoder.and_then(|decoder| catalog.parse_ref(planner, path.join(world.name()), decoder));
+        let stored = previous.as_ref().map(|previous| &previous.decoder);
+        let mut decoder =
+            decoder.and_then(|decoder| catalog.parse_ref(planner, path.join(world.name()), decoder, stored.as_slice()));
         for named in named.iter_mut().chain(decoder.as_mut().map(|decoder| &mut decoder.named)) {
-            inherit_naming(named, previous.as_ref().map(|previous| &previous.decoder));
+            inherit_naming(named, stored);
         }
         let spec = parse(planner, &path, fields, previous.as_ref());
         let current_decoder = previous.as_ref().map(|previous| catalog.canonical(&previous.decoder));
@@ -260,7 +262,8 @@ pub(super) fn export(
         let (name, spec) = (&input.queue.name, &input.active().spec);
         let plugin =
             if spec.source.has_driver() { labels.render_driver(&spec.decoder) } else { labels.render(&spec.decoder) };
-        let is_default = spec.default_decoder().is_some_and(|default| labels.render(&default) == plugin);
+        let is_default = plugin.get(BUILT_IN_FIELD).is_none()
+            && spec.default_decoder().is_some_and(|default| labels.render(&default) == plugin);
         let mut fields = render(app, spec, plugin);
         if is_default {
             fields.remove("decoder");

@@ -9,9 +9,11 @@
 //! Planning changes nothing. The gateway does it and not the command, because only the gateway can compare secrets, and
 //! validate settings against a plugin that is not uploaded yet.
 //!
-//! All that rules depend on is one step and one commit (`control.rs`). The other items have a step each, receivers
-//! before senders. A step is never undone, because that could delete messages that have arrived since. The journal lets
-//! the gateway finish the file instead (`journal.rs`).
+//! All that rules depend on is one step and one commit (`control.rs`), and so are the tables with the plugins that read
+//! them (`table_step.rs`). The other items have a step each, receivers before senders.
+//!
+//! A step is never undone, because that could delete messages that have arrived since. The journal lets the gateway
+//! finish the file instead (`journal.rs`).
 
 mod apply;
 mod bridges;
@@ -52,6 +54,7 @@ pub mod source;
 mod streams;
 mod subscription_source;
 mod subscriptions;
+mod table_step;
 mod tables;
 pub mod toml_writer;
 mod topics;

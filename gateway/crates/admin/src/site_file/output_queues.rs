@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
 use tidegate_core::subscriptions::filter_units::only_device;
+use tidegate_core::subscriptions::subscription_changes::PreparedUpdate;
 use tidegate_engine::backlog::{TopicKey, TopicSettings};
 use tidegate_engine::output::Output;
 use tidegate_engine::output::target_options::OutputTarget;
@@ -47,14 +48,14 @@ impl PlannedQueue {
         target: Option<&OutputTarget>,
         current: Option<&Output>,
     ) -> Result<Option<Self>, ApiError> {
-        let (mut plugins, is_complete) = take_plugin_lists(planner, catalog, path, &mut fields);
+        let active = current.and_then(|output| planner.app.routes.get(planner.tenant, output.id));
+        let (mut plugins, is_complete) = take_plugin_lists(planner, catalog, path, &mut fields, active.as_deref());
         let existing_choice = current.and_then(|output| OutputQueueSpec::of(planner.app, output)?.include_states);
         let spec = planner.errors.parse(path, fields, |fields| {
             let mut spec = OutputQueueSpec::parse(&to_text(fields))?;
             spec.include_states = spec.include_states.or(existing_choice);
             target.map_or(Ok(spec.clone()), |target| spec.for_target(target))
         });
-        let active = current.and_then(|output| planner.app.routes.get(planner.tenant, output.id));
         check_plugins(planner, catalog, &mut plugins, active.as_deref(), false).await?;
         let Some(spec) = spec.filter(|_| is_complete && target.is_some()) else { return Ok(None) };
         if target.is_some_and(|target| target.home_assistant().is_some()) && plugins.iter().any(|list| !list.is_empty())
@@ -95,6 +96,25 @@ impl PlannedQueue {
         }
         postpone_lower_limits(planner.app, queue, &mut self.settings, change);
         Ok(())
+    }
+
+    /// Lets the subscription of an existing output change with the tables. The output's own step changes the rest.
+    pub(super) fn add_to_table_step(&self, planner: &mut Planner<'_>, output: &Output) {
+        let app = planner.app;
+        let tenant = planner.tenant;
+        if app.routes.get(tenant, output.id).is_none() {
+            return;
+        }
+        let (subscription, mut extension) = self.spec.to_subscription(output.id, &output.topic);
+        let plugins = self.plugins.clone();
+        let orphaned_state = planner.orphaned_state();
+        let step = &mut planner.table_step;
+        step.changes.push(format!("update the plugins of output '{}'", output.consumer));
+        step.resends_states |= self.spec.includes_states();
+        step.updates.push(Box::pin(async move {
+            [extension.filters, extension.transforms] = resolve_plugins(app, tenant, plugins).await?;
+            Ok(PreparedUpdate::load(app, tenant, subscription, extension, orphaned_state).await?)
+        }));
     }
 
     /// Fills in the plugins, which an earlier step may have uploaded.

@@ -118,6 +118,9 @@ pub(super) async fn plan(
         }
         if let Some(output) = &current {
             planner.changing_ids.insert(output.id);
+            if let Some(queue) = queue.as_ref().filter(|_| planner.table_step.includes_update(&change.fields)) {
+                queue.add_to_table_step(planner, output);
+            }
         } else {
             planner.count_new(&path, &mut count, app.config.limits.push_consumers, "limits.push_consumers");
             if consumer_statistics(app, &topic, &name).is_none() {
@@ -240,10 +243,8 @@ pub(super) fn prune(planner: &mut Planner<'_>) {
         let must_stay = planner.keeps_data_of(output.id, held + dead_letters + if is_stalled { waiting } else { 0 })
             || gate::check_use(app, user, &active_powers(app, &output)).is_err();
         // The site file may have an output of the same name for another topic.
-        let Some(mut change) = planner.prune(KIND, &label_with_topic(&output.consumer, &output.topic), must_stay)
-        else {
-            continue;
-        };
+        let label = label_with_topic(&output.consumer, &output.topic);
+        let Some(mut change) = planner.prune_route(KIND, &label, output.id, must_stay) else { continue };
         change.note_deletion(waiting, "waiting message");
         change.note_deletion(held, "held message");
         change.note_deletion(dead_letters, "dead letter");

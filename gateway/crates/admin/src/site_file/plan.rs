@@ -24,7 +24,9 @@ use tidegate_server::http::open_enum::OpenEnum;
 use super::control::ControlPlan;
 use super::document::ItemKind;
 use super::field_errors::{DocumentPath, FieldErrors, Fields};
+use super::item_records::Occasion;
 use super::report::{ChangeAction, ReportedChange, UndescribedItem};
+use super::table_step::TableStep;
 use crate::AdminState;
 use crate::api::rules::validation::PlannedCommands;
 
@@ -141,6 +143,7 @@ pub(super) struct Planner<'a> {
     pub(super) caller: &'a Caller,
     pub(super) tenant: &'a Tenant,
     pub(super) prune: bool,
+    pub(super) occasion: Occasion,
     /// The only items that may be deleted: those that a revision drops, or those of the first plan of an interrupted file.
     pub(super) accepted_deletions: Option<ItemNames>,
     /// See [`super::journal::ApplyOptions::trusts_rules`].
@@ -157,10 +160,11 @@ pub(super) struct Planner<'a> {
     pub(super) errors: FieldErrors,
     pub(super) warnings: FieldErrors,
     pub(super) commands: PlannedCommands,
-    /// Each of them either has a step, or is a part of `control`.
+    /// Each of them either has a step, or is a part of `control` or `table_step`.
     pub(super) changes: Vec<SiteFileChange>,
     pub(super) steps: Vec<PlannedStep<'a>>,
     pub(super) control: ControlPlan,
+    pub(super) table_step: TableStep<'a>,
     pub(super) files: Vec<AttachedFile>,
     pub(super) unchanged: usize,
     pub(super) undescribed: Vec<UndescribedItem>,
@@ -191,6 +195,7 @@ impl<'a> Planner<'a> {
             caller,
             tenant: &caller.principal.tenant,
             prune,
+            occasion: Occasion::default(),
             accepted_deletions: None,
             trusts_rules: false,
             comparing_filters: Vec::new(),
@@ -204,6 +209,7 @@ impl<'a> Planner<'a> {
             changes: Vec::new(),
             steps: Vec::new(),
             control: ControlPlan::default(),
+            table_step: TableStep::default(),
             files: Vec::new(),
             unchanged: 0,
             undescribed: Vec::new(),
@@ -301,6 +307,31 @@ impl<'a> Planner<'a> {
         self.control.changes.push(change.describe());
         self.changes.push(change);
         &mut self.control
+    }
+
+    /// Lists a change, and returns the step to which the caller adds it.
+    pub(super) fn add_to_table_step(&mut self, change: SiteFileChange) -> &mut TableStep<'a> {
+        self.table_step.changes.push(change.describe());
+        self.changes.push(change);
+        &mut self.table_step
+    }
+
+    /// Like [`Self::prune`], for the subscription or output with this id. Its plugins may read tables.
+    pub(super) fn prune_route(
+        &mut self,
+        kind: ItemKind,
+        name: &str,
+        id: u64,
+        must_stay: bool,
+    ) -> Option<SiteFileChange> {
+        let change = self.prune(kind, name, must_stay);
+        let route = self.app.routes.get(self.tenant, id);
+        if change.is_some() {
+            self.table_step.deleted_routes.extend(route);
+        } else if self.prunes(kind, name) {
+            self.table_step.leftover_routes.extend(route);
+        }
+        change
     }
 
     /// Counts a new item, and adds an error if that exceeds the limit of the configuration setting `setting`.

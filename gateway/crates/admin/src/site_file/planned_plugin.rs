@@ -38,11 +38,20 @@ impl PlannedPluginRef {
 
     /// Fills in the version, which an earlier step may have uploaded.
     pub(super) async fn resolve(&self, app: &AdminState, tenant: &Tenant) -> Result<PluginRef, RegistryError> {
-        let named = self.with_version_from(&app.registry.versions_of(tenant, &self.named.plugin).await?);
+        let named = self.to_loadable(&app.registry.versions_of(tenant, &self.named.plugin).await?);
         if self.digest.is_some() && named.version.is_none() {
             return Err(RegistryError::Missing { name: named.plugin, version: None });
         }
         Ok(named)
+    }
+
+    /// Like [`Self::with_version_from`], but keeps the loader from taking one of `versions` for a built-in plugin.
+    pub(super) fn to_loadable(&self, versions: &[PluginVersion]) -> PluginRef {
+        let mut named = self.with_version_from(versions);
+        if self.digest.is_none() && !versions.is_empty() {
+            named.version.get_or_insert(PluginRef::BUILT_IN);
+        }
+        named
     }
 
     pub(super) fn with_version_from(&self, versions: &[PluginVersion]) -> PluginRef {

@@ -165,10 +165,14 @@ pub(super) async fn export(
     refs.extend(rules.iter().filter_map(|(_, spec)| spec.plugin.clone()));
     let used: BTreeSet<_> = refs.into_iter().filter_map(|named| Some((named.plugin, named.version?))).collect();
     let mut items = Vec::new();
-    let mut labels = PluginLabels { by_version: BTreeMap::new() };
+    let mut labels = PluginLabels { by_version: BTreeMap::new(), uploaded_names: BTreeSet::new() };
     for (name, versions) in app.registry.list(tenant).await? {
         // Before the bodies are read.
         caller.require(KIND.role())?;
+        // In a hash, an upload must not look like an edit of the items that use the built-in plugin.
+        if matches!(form, PluginForm::Content) {
+            labels.uploaded_names.insert(name.clone());
+        }
         let mut exported: Vec<&PluginVersion> = Vec::new();
         for row in versions.iter().filter(|row| used.contains(&(name.clone(), row.version))) {
             exported.retain(|earlier| earlier.digest != row.digest);

@@ -109,9 +109,10 @@ impl RulePlan {
         // The site file's form of a plugin reference has its own parser.
         let plugin =
             item.fields.get_mut("plugin").map(|plugin| std::mem::replace(plugin, json!({"plugin": "planned"})));
-        let plugin = plugin.and_then(|plugin| catalog.parse_ref(planner, item.path.join("plugin"), plugin));
-        let stored_plugin =
-            stored.as_ref().and_then(|stored| stored.plugin.as_ref()).map(|named| catalog.canonical(named));
+        let stored_ref = stored.as_ref().and_then(|stored| stored.plugin.as_ref());
+        let plugin = plugin
+            .and_then(|plugin| catalog.parse_ref(planner, item.path.join("plugin"), plugin, stored_ref.as_slice()));
+        let stored_plugin = stored_ref.map(|named| catalog.canonical(named));
         if let Some(plugin) = plugin.as_ref().filter(|plugin| Some(plugin.canonical()) != stored_plugin) {
             catalog.check_ref(planner, World::Rule, plugin).await?;
         }

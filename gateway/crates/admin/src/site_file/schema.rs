@@ -145,13 +145,15 @@ fn input_schema() -> Value {
     schema
 }
 
-/// Removes the fields that only responses have, and adds the one that only site files have.
+/// Removes the fields that only responses have, and adds those that only site files have.
 fn adapt_fields(keywords: &mut Map<String, Value>) {
     let Some(Value::Object(fields)) = keywords.get_mut("properties") else { return };
     fields.retain(|_, field| field["readOnly"] != true);
     if fields.contains_key("plugin") && fields.contains_key("settings") {
         let description = "The settings as JSON text, for values that TOML cannot express.";
         fields.insert("settingsJson".to_owned(), field("string", description));
+        let description = "Selects the built-in plugin, even if an uploaded one has the same name.";
+        fields.insert(super::plugin_refs::BUILT_IN_FIELD.to_owned(), field("boolean", description));
     }
 }
 

@@ -9,7 +9,7 @@ use tidegate_core::error::ApiError;
 use tidegate_core::output_powers::{check_readers, check_subscription_change};
 use tidegate_core::subscriptions::filter_units::only_device;
 use tidegate_core::subscriptions::subscription::{Subscription, check_extended_name};
-use tidegate_core::subscriptions::subscription_changes;
+use tidegate_core::subscriptions::subscription_changes::{self, PreparedUpdate};
 use tidegate_core::subscriptions::subscription_plugins::build_route;
 use tidegate_engine::pipeline::{OrphanedState, RouteChangeError};
 use tidegate_engine::routing_table::SubscriptionRoute;
@@ -61,9 +61,10 @@ pub(super) async fn plan(
         let current = existing.get(&(topic, source_id)).filter(|_| !is_new_device);
         planner.described_ids.extend(current.map(|(subscription, _)| subscription.id));
 
-        let (mut lists, is_complete) = take_plugin_lists(planner, catalog, &path, &mut fields);
+        let active = current.map(|(_, route)| &**route);
+        let (mut lists, is_complete) = take_plugin_lists(planner, catalog, &path, &mut fields, active);
         let parsed = parse(planner, &path, fields, &source, non_persistent);
-        check_plugins(planner, catalog, &mut lists, current.map(|(_, route)| &**route), non_persistent).await?;
+        check_plugins(planner, catalog, &mut lists, active, non_persistent).await?;
         let Some((mut subscription, mut extension)) = parsed.filter(|_| is_complete) else { continue };
         subscription.complete_include_states(&mut extension, current.map(|(existing, _)| &**existing));
         let mut desired = render(&subscription, &extension);
@@ -93,6 +94,14 @@ pub(super) async fn plan(
         }
         subscription.subscription = name;
         let orphaned_state = planner.orphaned_state();
+        if planner.table_step.includes_update(&change.fields) {
+            subscription.source = source_id;
+            planner.add_to_table_step(change).updates.push(Box::pin(async move {
+                [extension.filters, extension.transforms] = resolve_plugins(app, tenant, lists).await?;
+                Ok(PreparedUpdate::load(app, tenant, subscription, extension, orphaned_state).await?)
+            }));
+            continue;
+        }
         planner.add_step(change, async move {
             [extension.filters, extension.transforms] = resolve_plugins(app, tenant, lists).await?;
             subscription.source = source.find_or_create(app, caller).await?;
@@ -128,13 +137,16 @@ pub(super) fn take_plugin_lists(
     catalog: &PluginCatalog,
     path: &DocumentPath,
     fields: &mut Fields,
+    active: Option<&SubscriptionRoute>,
 ) -> (PluginLists, bool) {
+    let stored: Vec<_> =
+        active.iter().flat_map(|route| route.extension.filters.iter().chain(&route.extension.transforms)).collect();
     let mut is_complete = true;
     let lists = PLUGIN_LISTS.map(|(name, _)| {
         let mut list = Vec::new();
         for (index, value) in fields.get_mut(name).and_then(Value::as_array_mut).into_iter().flatten().enumerate() {
             let value = std::mem::replace(value, json!({"plugin": ""}));
-            let parsed = catalog.parse_ref(planner, path.join(name).join(&index.to_string()), value);
+            let parsed = catalog.parse_ref(planner, path.join(name).join(&index.to_string()), value, &stored);
             is_complete &= parsed.is_some();
             list.extend(parsed);
         }
@@ -286,7 +298,7 @@ pub(super) async fn prune(planner: &mut Planner<'_>) -> Result<(), ApiError> {
         let must_stay = feeds_output
             || planner.keeps_data_of(id, messages)
             || check_readers(app, &planner.caller.principal, &topic.name, topic.non_persistent, None).is_err();
-        let Some(mut change) = planner.prune(KIND, &label, must_stay) else { continue };
+        let Some(mut change) = planner.prune_route(KIND, &label, id, must_stay) else { continue };
         change.note_deletion(messages, noun);
         planner.changing_ids.insert(id);
         planner.add_step(change, async move {

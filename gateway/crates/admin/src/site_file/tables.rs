@@ -7,7 +7,8 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use tidegate_base::digest::sha256_hex;
 use tidegate_core::error::ApiError;
-use tidegate_engine::tables::{LookupTable, StoredTable, TableOptions, TableUpload, check_name};
+use tidegate_core::output_powers::check_table_change;
+use tidegate_engine::tables::{LookupTable, StoredTable, TableOptions, TableUpload, check_name, may_read_table};
 use tidegate_server::http::caller::Caller;
 
 use super::PLUGIN_CONTENT;
@@ -22,8 +23,8 @@ const KIND: ItemKind = ItemKind::Table;
 const LEGACY: &str = "legacy";
 
 /// `items` is `None` for a site file without the section. Such a file prunes nothing, because another program often
-/// uploads the tables, and the gateway cannot tell which of them a script reads.
-pub(super) async fn plan_and_prune(planner: &mut Planner<'_>, items: Option<Vec<SiteFileItem>>) {
+/// uploads the tables, and the gateway cannot tell which of them a script reads. Returns the tables for [`prune`].
+pub(super) async fn plan(planner: &mut Planner<'_>, items: Option<Vec<SiteFileItem>>) -> Result<Vec<String>, ApiError> {
     let app = planner.app;
     let tenant = planner.tenant;
     let has_section = items.is_some();
@@ -43,6 +44,7 @@ pub(super) async fn plan_and_prune(planner: &mut Planner<'_>, items: Option<Vec<
         let new_content = change.is_some().then(|| upload.file.clone());
         planner.files.push(AttachedFile { kind: KIND, item: upload.name.clone(), digest, new_content });
         let Some(change) = change else { continue };
+        check_table_change(app, &planner.caller.principal, &upload.name)?;
         // The commit reads the file again, so that a dry run does not keep all its tables in memory.
         let checked = app.tables.measure(&upload).await.and_then(|(size, warnings)| {
             for warning in warnings {
@@ -54,11 +56,27 @@ pub(super) async fn plan_and_prune(planner: &mut Planner<'_>, items: Option<Vec<
         if let Err(reason) = checked {
             planner.errors.add(&path.join("file"), reason);
         }
-        planner.add_to_control(change).tables.uploads.push(upload);
+        planner.add_to_table_step(change).tables.uploads.push(upload);
     }
+    let mut prunable = Vec::new();
     for name in undescribed {
-        let Some(change) = planner.prune(KIND, &name, !has_section) else { continue };
-        planner.add_to_control(change).tables.deletions.push(name);
+        if has_section && planner.prunes(KIND, &name) {
+            prunable.push(name);
+        } else {
+            planner.prune(KIND, &name, true);
+        }
+    }
+    planner.table_step.may_change_tables = !prunable.is_empty() || !planner.table_step.tables.uploads.is_empty();
+    Ok(prunable)
+}
+
+/// Call this after the subscriptions and outputs are pruned.
+pub(super) fn prune(planner: &mut Planner<'_>, names: Vec<String>) {
+    for name in names {
+        let must_stay = planner.table_step.leftover_routes.iter().any(|route| may_read_table(route, &name))
+            || check_table_change(planner.app, &planner.caller.principal, &name).is_err();
+        let Some(change) = planner.prune(KIND, &name, must_stay) else { continue };
+        planner.add_to_table_step(change).tables.deletions.push(name);
     }
 }
 
