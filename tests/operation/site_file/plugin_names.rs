@@ -56,3 +56,21 @@ async fn a_start_an_edit_and_an_export_keep_the_plugin_of_an_item() {
     gateway.put(SITE, &latest).await.expect(200);
     assert_eq!(version_of(&gateway, "meters").await, 2);
 }
+
+#[tokio::test]
+async fn an_upload_that_conflicts_with_the_startup_file_does_not_stop_the_gateway() {
+    let mut gateway = Gateway::with_config("[startup]\non_site_error = 'stop'").await;
+    upload(&gateway, "meter", "filter", "export default () => true;").await;
+    gateway.set_env("TIDEGATE_SITE", "site.toml");
+    write(&gateway, "meter.js", &decoder(1));
+    let input = "[inputs.meters]\ntopic = 'meters'\ndecoder.plugin = 'meter'";
+    for (site, reason) in [
+        (input.to_owned(), "a decoder is required here"),
+        (format!("{input}\n[plugins.meter]\nfile = 'meter.js'"), "belongs to a filter"),
+    ] {
+        write(&gateway, "site.toml", &site);
+        gateway.restart().await;
+        let status = get(&gateway, "/tidegate/v1/status").await.to_string();
+        assert!(status.contains("running with the stored setup") && status.contains(reason), "{status}");
+    }
+}

@@ -1,5 +1,6 @@
 //! `serve --site`: applies a site file at startup.
 
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -21,6 +22,16 @@ const MAX_REASON_CHARS: usize = 400;
 
 /// A site file, or the reason why the gateway runs without it.
 pub(super) type StartupSiteFile = anyhow::Result<SiteFile>;
+
+/// See [`SiteFileError::BlockedByUpload`].
+#[derive(Debug)]
+struct BlockedByUpload(String);
+
+impl fmt::Display for BlockedByUpload {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
 
 pub(super) struct SiteFilePaths {
     pub(super) site: Option<PathBuf>,
@@ -80,7 +91,9 @@ pub(super) async fn apply(app: &Arc<AdminState>, site: StartupSiteFile) -> anyho
     let is_store_error = app.writer.is_rejecting() && !error.is::<InvalidSiteFile>();
     // In doubt the gateway runs, because its rules may have equipment to switch off.
     let has_setup = has_stored_setup(app).await.unwrap_or(true);
-    if stops_on_error(&app.config, has_setup) && !is_store_error {
+    // The role for uploads must not be enough to stop the gateway.
+    let is_blocked = has_setup && error.is::<BlockedByUpload>();
+    if stops_on_error(&app.config, has_setup) && !is_store_error && !is_blocked {
         return Err(error);
     }
     // An interrupted file has its own problem, which ends when the gateway has applied the rest.
@@ -124,6 +137,7 @@ async fn try_apply(app: &Arc<AdminState>, site: StartupSiteFile) -> anyhow::Resu
             Ok(())
         }
         Err(SiteFileError::Invalid(errors)) => Err(print_errors(file.report_errors(errors))),
+        Err(SiteFileError::BlockedByUpload(reason)) => Err(anyhow!(BlockedByUpload(reason))),
         Err(SiteFileError::Failed(reason)) => bail!("cannot apply the site file: {reason}"),
     }
 }

@@ -12,7 +12,11 @@ fn external_id(kind: &str, value: &str) -> Value {
 }
 
 async fn add_device(gateway: &Gateway, id: Value) -> String {
-    let created = gateway.post("/inventory/managedObjects", &json!({"c8y_IsDevice": {}, "externalIds": [id]})).await.expect(201).json();
+    let created = gateway
+        .post("/inventory/managedObjects", &json!({"c8y_IsDevice": {}, "externalIds": [id]}))
+        .await
+        .expect(201)
+        .json();
     created["id"].as_str().unwrap().to_owned()
 }
 
@@ -50,7 +54,7 @@ async fn a_serial_number_does_not_take_the_address_of_an_outputs_device() {
     let gateway = start().await;
     let lamp = add_device(&gateway, external_id("imei", "lamp")).await;
     add_device(&gateway, external_id("c8y_Serial", "lamp")).await;
-    assert_eq!(gateway.get("/tidegate/v1/devices/lamp").await.expect(200).json()["id"], lamp.as_str());
+    assert_eq!(gateway.get("/tidegate/v1/devices/lamp").await.expect(200).json()["objectId"], lamp.as_str());
 }
 
 #[tokio::test]

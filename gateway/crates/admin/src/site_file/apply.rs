@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::BoxFuture;
+use hyper::StatusCode;
 use serde_json::Value;
 use tidegate_base::message::Tenant;
 use tidegate_base::process::fault_points;
@@ -28,6 +29,9 @@ use super::{
     streams, subscriptions, tables, topics,
 };
 use crate::AdminState;
+
+/// Identifies the error of a startup file that does not fit the uploads; see [`Planner::is_blocked_by_upload`].
+pub(super) const BLOCKED_BY_UPLOAD: &str = "site/BlockedByUpload";
 
 /// A valid site file, with the work that is left to apply it.
 struct Plan<'a> {
@@ -148,6 +152,7 @@ impl<'a> Plan<'a> {
         }
         plan(&mut planner, items, compiled_digests).await?;
         described.extend(planner.disabled.iter().map(|item| (item.clone(), false)));
+        let is_blocked = planner.is_blocked_by_upload && options.occasion == Occasion::Startup;
         let Planner {
             errors,
             warnings,
@@ -160,7 +165,12 @@ impl<'a> Plan<'a> {
             undescribed,
             ..
         } = planner;
-        errors.into_result()?;
+        match errors.into_result() {
+            Err(error) if is_blocked => {
+                return Err(ApiError::new(StatusCode::CONFLICT, BLOCKED_BY_UPLOAD, error.to_string()).into());
+            }
+            result => result?,
+        }
 
         let route_loss = RouteLoss::Inputs(std::mem::take(&mut control.input_losses));
         let has_both = !control.changes.is_empty() && !table_step.changes.is_empty();

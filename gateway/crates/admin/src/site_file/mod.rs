@@ -98,6 +98,8 @@ pub const FILE_SECTIONS: [&str; 2] = ["plugins", "tables"];
 pub enum SiteFileError {
     /// Nothing was changed.
     Invalid(Vec<FieldError>),
+    /// Nothing was changed, because the file does not fit the plugins or tables that have been uploaded.
+    BlockedByUpload(String),
     /// The text says whether nothing was changed, or the gateway will finish the file.
     Failed(String),
     /// Rules must first switch equipment off. The gateway has stored the file, and applies it once devices can connect.
@@ -129,6 +131,9 @@ pub fn apply_at_startup(
         app.audited(Actor::startup(&tenant), applying).await.map_err(|error| match error {
             DocumentError::Invalid(errors) => SiteFileError::Invalid(errors),
             DocumentError::Failed(error) if error.identifier == TARGET_UNCONFIRMED => SiteFileError::Postponed,
+            DocumentError::Failed(error) if error.identifier == apply::BLOCKED_BY_UPLOAD => {
+                SiteFileError::BlockedByUpload(error.to_string())
+            }
             DocumentError::Failed(error) => SiteFileError::Failed(error.to_string()),
         })
     })

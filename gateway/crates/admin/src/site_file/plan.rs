@@ -158,6 +158,8 @@ pub(super) struct Planner<'a> {
     /// The items that are disabled in place of a deletion.
     pub(super) disabled: ItemNames,
     pub(super) errors: FieldErrors,
+    /// Whether an error is due to what others have uploaded, and not to the file itself.
+    pub(super) is_blocked_by_upload: bool,
     pub(super) warnings: FieldErrors,
     pub(super) commands: PlannedCommands,
     /// Each of them either has a step, or is a part of `control` or `table_step`.
@@ -204,6 +206,7 @@ impl<'a> Planner<'a> {
             stopped: ItemNames::new(),
             disabled: ItemNames::new(),
             errors,
+            is_blocked_by_upload: false,
             warnings: FieldErrors::default(),
             commands: PlannedCommands::default(),
             changes: Vec::new(),

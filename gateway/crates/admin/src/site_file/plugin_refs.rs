@@ -111,7 +111,8 @@ impl PluginCatalog {
         const FIELD: &str = "plugin";
         let is_named =
             |file: &&PluginFile| file.name == planned.named.plugin && planned.digest.as_ref() == Some(&file.digest);
-        let candidate = self.files.values().flatten().find(is_named).and_then(|file| file.candidate.clone());
+        let file = self.files.values().flatten().find(is_named);
+        let candidate = file.and_then(|file| file.candidate.clone());
         let named = planned.to_loadable(self.stored.get(&planned.named.plugin).map_or(&[], Vec::as_slice));
         let loader = SubscriptionPluginLoader {
             registry: &planner.app.registry,
@@ -124,6 +125,8 @@ impl PluginCatalog {
                 return Ok(Some((world, instance)));
             }
             Err(PluginLoadError::Invalid(mut error)) => {
+                let is_any_upload = file.is_none() && planned.digest.is_some() && planned.named.version.is_none();
+                planner.is_blocked_by_upload |= is_any_upload;
                 error.field = error.field.strip_prefix(FIELD).unwrap_or_default().to_owned();
                 planner.errors.add_invalid(&planned.path, error);
             }

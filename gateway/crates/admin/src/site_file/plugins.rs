@@ -57,6 +57,7 @@ pub(super) async fn plan(
         let limit = usize::try_from(app.config.plugins.versions_per_tenant).unwrap_or(usize::MAX);
         planner.count_new(&path, &mut version_count, limit, "plugins.versions_per_tenant");
         total_bytes += upload.body.len() as u64;
+        planner.is_blocked_by_upload |= version_count > limit || total_bytes > app.config.plugins.tenant_bytes;
         if total_bytes > app.config.plugins.tenant_bytes {
             let limit = app.config.plugins.tenant_bytes;
             planner.errors.add(&path, format!("would exceed the limit of {limit} bytes (plugins.tenant_bytes)"));
@@ -69,7 +70,11 @@ pub(super) async fn plan(
         match app.registry.check_upload(tenant, &upload).await {
             Ok(plugin) => *entry = Some(PluginFile { name, digest, candidate: Some(plugin) }),
             Err(RegistryError::Invalid(error)) => match error.field.as_str() {
-                "name" => planner.errors.check_name(&path, Err(error)),
+                "name" => {
+                    // A valid name can belong to a plugin of another world.
+                    planner.is_blocked_by_upload |= !versions.is_empty();
+                    planner.errors.check_name(&path, Err(error));
+                }
                 "" => planner.errors.add(&path.join("file"), error.reason),
                 _ => planner.errors.add_invalid(&path, error),
             },

@@ -51,7 +51,7 @@ pub(super) async fn plan(planner: &mut Planner<'_>, items: Option<Vec<SiteFileIt
                 planner.warnings.add(&path.join("file"), warning);
             }
             planned_sizes.insert(upload.name.clone(), size);
-            app.tables.check_capacity(tenant, &planned_sizes)
+            app.tables.check_capacity(tenant, &planned_sizes).inspect_err(|_| planner.is_blocked_by_upload = true)
         });
         if let Err(reason) = checked {
             planner.errors.add(&path.join("file"), reason);
