@@ -21,6 +21,7 @@ mod rollout;
 mod script_trials;
 mod set_aside;
 mod site_zone_and_units;
+mod slow_uses;
 mod state_and_logs;
 mod tables;
 pub(crate) mod trials;

@@ -2,6 +2,7 @@
 //! tenant. Each test prints the throughput and latency of the other tenants.
 
 mod messages;
+mod neighbours;
 mod uploads;
 
 use std::collections::BTreeSet;

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::{SourceId, Tenant};
-use tidegate_plugin::{PluginId, PluginInstance, UseItem, World};
+use tidegate_plugin::{PluginId, PluginInstance, PluginUse, UseItem, World};
 use tidegate_store::StoreError;
 
 use super::backlog::{QueueOrigin, TopicKey, TopicRegistry};
@@ -117,6 +117,18 @@ impl SubscriptionRoute {
     /// Whether one of the plugins must not be called for a message that is then refused, because that cannot be undone.
     pub(super) fn may_remember_messages(&self) -> bool {
         self.filters.iter().chain(&self.transforms).any(PluginInstance::may_remember_messages)
+    }
+
+    /// The uses that decide about the route's messages: those of its filters, transforms and processors.
+    pub fn evaluating_uses(&self) -> impl Iterator<Item = &Arc<PluginUse>> {
+        let canary = self.canary.iter().filter(|canary| canary.world != World::Metadata).map(|canary| &canary.instance);
+        self.filters.iter().chain(&self.transforms).chain(canary).map(PluginInstance::plugin_use)
+    }
+
+    /// Whether one of these uses [is slow](PluginUse::is_slow).
+    #[must_use]
+    pub fn is_slow(&self) -> bool {
+        self.evaluating_uses().any(|plugin_use| plugin_use.is_slow())
     }
 
     fn uses_plugin(&self, plugin: &PluginId) -> bool {

@@ -50,7 +50,7 @@ pub async fn call_stateful(
         let round: Vec<StatefulInput> = round.map(with_state).collect();
         let mut canary_results = call(
             plugins,
-            &canary.instance.clone().with_store_of(current),
+            &canary.instance.clone().called_like(current),
             round.iter().filter(is_covered).cloned().collect(),
         )
         .await;

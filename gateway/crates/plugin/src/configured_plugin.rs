@@ -4,7 +4,7 @@ use std::hash::{BuildHasher as _, Hash, Hasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fmt, ptr, slice};
 
 use tidegate_base::digest::sha256_hex;
@@ -17,6 +17,7 @@ use super::model::source_key::SourceKey;
 use super::sandbox::instance_cache::{StatefulPermit, state_lost_counter};
 use super::uses::registry::UseLease;
 use super::uses::shared_call::SharedCall;
+use super::workers::pace::Pace;
 use super::{Plugin, PluginUsage, PluginUse, StateStore, UseItem, UseKey};
 
 /// The handle of one [`PluginUse`]. Handles are equal if they share a live instance, which needs the same plugin,
@@ -59,6 +60,7 @@ pub(super) struct CallOptions {
     pub(super) store: Option<Arc<dyn StateStore>>,
     pub(super) stops_failed_sources: bool,
     pub(super) sets_failures_aside: bool,
+    stops_if_slow: bool,
     /// Present if the call also serves other uses.
     shared: Option<Arc<SharedCall>>,
 }
@@ -156,11 +158,45 @@ impl PluginInstance {
         self
     }
 
-    /// Returns a handle whose calls use the same state as those of `other`.
+    /// Returns a handle whose calls use the same state as those of `other`, and stop like them if they are slow.
     #[must_use]
-    pub fn with_store_of(mut self, other: &Self) -> Self {
+    pub fn called_like(mut self, other: &Self) -> Self {
         self.2.store.clone_from(&other.2.store);
+        self.stopping_if_slow(other.2.stops_if_slow)
+    }
+
+    /// With `stops`, returns a handle for a batch that others wait for. Once the use is slow, the rest of the messages
+    /// get [`PluginFault::Stopped`].
+    #[must_use]
+    pub fn stopping_if_slow(mut self, stops: bool) -> Self {
+        self.2.stops_if_slow = stops;
         self
+    }
+
+    /// Whether this use [is slow](PluginUse::is_slow), or one of those for which this shared call has run.
+    #[must_use]
+    pub fn is_slow(&self) -> bool {
+        self.plugin_use().is_slow() || self.2.shared.as_ref().is_some_and(|shared| shared.is_slow.load(Relaxed))
+    }
+
+    /// Records the time of a call for the uses of its messages.
+    pub(super) fn record_pace<M>(&self, messages: &[Arc<M>], cpu_time: Duration, now: Instant) {
+        let Some(shared) = &self.2.shared else { return self.plugin_use().pace.record(cpu_time, messages.len(), now) };
+        // A call can have a thousand uses, and one that is quick changes nothing for quick ones.
+        if !self.is_slow() && Pace::is_quick(cpu_time, messages.len()) {
+            return;
+        }
+        for (run, uses) in self.by_uses(messages) {
+            let share = cpu_time.mul_f64(run.len() as f64 / messages.len() as f64);
+            for plugin_use in uses {
+                plugin_use.pace.record(share, run.len(), now);
+                shared.is_slow.fetch_or(plugin_use.is_slow(), Relaxed);
+            }
+        }
+    }
+
+    pub(super) fn is_stopped_as_slow(&self) -> bool {
+        self.2.stops_if_slow && self.is_slow()
     }
 
     /// Returns a handle for a batch whose failed messages will be retried. A guest that gets one message at a time is
@@ -238,20 +274,14 @@ impl PluginInstance {
         &self.0.tenant
     }
 
-    /// Whether a call of this use has ever hit the time or memory limit, or this shared call has.
-    pub(crate) fn has_exceeded_limits(&self) -> bool {
-        self.plugin_use().has_exceeded_limits()
-            || self.2.shared.as_ref().is_some_and(|shared| shared.has_exceeded_limits.load(Relaxed))
-    }
-
-    /// Moves `uses`, and the rest of a shared call, to the isolation worker if the fault is for the time or memory limit.
-    pub(super) fn isolate_if_over_limits(&self, fault: &PluginFault, uses: &[Arc<PluginUse>]) {
+    /// Makes `uses`, and the rest of a shared call, slow if the fault is for the time or memory limit.
+    pub(super) fn mark_slow_if_over_limits(&self, fault: &PluginFault, uses: &[Arc<PluginUse>]) {
         if matches!(fault, PluginFault::Deadline | PluginFault::Memory) {
             for plugin_use in uses {
-                plugin_use.record_limit_exceeded();
+                plugin_use.pace.mark_slow(Instant::now());
             }
             if let Some(shared) = &self.2.shared {
-                shared.has_exceeded_limits.store(true, Relaxed);
+                shared.is_slow.store(true, Relaxed);
             }
         }
     }

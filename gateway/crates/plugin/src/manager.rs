@@ -311,6 +311,10 @@ impl Plugins {
             key.takes_batches = properties.takes_batches;
             key.is_cacheable = properties.is_cacheable;
             key.is_slow_to_configure = properties.is_slow_to_configure;
+            if key.is_slow_to_configure {
+                // The first message has to wait for an instance.
+                key.plugin_use.pace.mark_slow(std::time::Instant::now());
+            }
             key.source_key = properties.source_key;
             key.commands = properties.commands;
             // Whether a script's state stays in its instance shows only when it runs.

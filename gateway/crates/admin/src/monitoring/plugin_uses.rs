@@ -1,9 +1,13 @@
-//! Names the item that a use of a plugin belongs to.
+//! Names the item that a use of a plugin belongs to, and tells whether messages wait for it.
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Instant;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tidegate_base::message::Tenant;
+use tidegate_engine::backlog::HeldStatistics;
 use tidegate_plugin::{PluginUse, UseItem};
 
 use crate::AdminState;
@@ -58,4 +62,16 @@ pub(crate) fn describe(app: &AdminState, plugin_use: &PluginUse) -> Option<Using
         UseItem::Rule(name) => Some(item("rule", None, Some(name.to_string()))),
         UseItem::Trial => None,
     }
+}
+
+/// Whether the held messages of a topic, which are given by subscription, wait for a slow plugin and not for one that
+/// has failed.
+pub(crate) fn waits_for_slow_plugin(app: &AdminState, tenant: &Tenant, held: &BTreeMap<u64, HeldStatistics>) -> bool {
+    let routes = Vec::from_iter(held.keys().filter_map(|subscription| app.routes.get(tenant, *subscription)));
+    let has_failed = |plugin_use: &PluginUse| {
+        plugin_use.quarantine().is_some() || plugin_use.recent_faults(Instant::now()).is_some()
+    };
+    routes.iter().any(|route| route.is_slow())
+        && held.values().all(|held| held.set_aside == 0)
+        && !routes.iter().flat_map(|route| route.evaluating_uses()).any(|plugin_use| has_failed(plugin_use))
 }

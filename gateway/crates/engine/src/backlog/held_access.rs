@@ -1,7 +1,5 @@
 //! How the pipeline and the API reach a topic's [held messages](super::held_messages).
 
-use std::collections::HashMap;
-
 use super::held_messages::{HeldQueueKey, SlotStatus};
 use super::held_metadata::{HeldStatus, SetAside};
 use super::topic::Topic;
@@ -43,24 +41,16 @@ impl Topic {
         held.ids_in(queue, 0).filter_map(|id| held.get(id)).any(|entry| entry.state.is_alarm)
     }
 
-    /// The oldest messages of these queues, in ascending order, each with its queue. The first message may exceed
-    /// `max_bytes`. Empty queues are removed from `queues`.
-    ///
-    /// Late messages are only returned once the other queues are gone, because no source waits for them.
-    pub(crate) fn oldest_held_in_queues<T>(
-        &self,
-        queues: &mut HashMap<HeldQueueKey, T>,
-        max_messages: usize,
-        max_bytes: usize,
-    ) -> Vec<(u64, HeldQueueKey)> {
-        let log = self.log();
-        queues.retain(|queue, _| log.held.has_queue(*queue));
-        let is_late = queues.keys().all(|queue| queue.is_late);
-        log.held.oldest_in_queues(
-            queues.keys().copied().filter(|queue| queue.is_late == is_late),
-            max_messages,
-            max_bytes,
-        )
+    /// The id and size of the first message of a queue whose id is at least `min_id`.
+    pub(crate) fn first_held_in(&self, queue: HeldQueueKey, min_id: u64) -> Option<(u64, usize)> {
+        let held = &self.log().held;
+        let entry = held.get(held.ids_in(queue, min_id).next()?)?;
+        Some((entry.id, entry.len as usize))
+    }
+
+    /// The subscriptions that have held messages.
+    pub(crate) fn holding_subscriptions(&self) -> Vec<u64> {
+        self.log().held.totals_by_subscription().keys().copied().collect()
     }
 
     /// The oldest held messages of `subscription`, in ascending order. The last one may exceed `max_bytes`.

@@ -1,5 +1,5 @@
 //! Held messages: those that await evaluation because a plugin failed on them, or on an earlier message of their
-//! source.
+//! source, or because a plugin is slow.
 //!
 //! A topic has one queue of held messages per slot. Later messages of that slot join the queue, whichever subscription
 //! they match, which keeps each source in order. Consumers never see held messages. Released messages are appended like
@@ -10,8 +10,7 @@
 //! ahead of the newer messages. If a later message has *overtaken* it, the order cannot be restored, and it goes into
 //! a queue of late messages that blocks nothing.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::held_metadata::{HeldStatus, HoldState};
 use super::missed_messages::{MissReason, MissedMessages};
@@ -101,6 +100,8 @@ pub struct HeldStatistics {
     pub bytes: u64,
     /// Age of the oldest one.
     pub oldest_age_ms: Option<u64>,
+    /// Whether they only wait for a slow plugin. A topic cannot know that, so it is for the reader to set.
+    pub is_waiting: bool,
 }
 
 impl HeldEntry {
@@ -295,31 +296,6 @@ impl HeldQueues {
             .collect()
     }
 
-    /// The oldest messages of these queues, in ascending order, each with its queue. The first message may exceed
-    /// `max_bytes`.
-    pub(super) fn oldest_in_queues(
-        &self,
-        queues: impl Iterator<Item = HeldQueueKey>,
-        max_messages: usize,
-        max_bytes: usize,
-    ) -> Vec<(u64, HeldQueueKey)> {
-        let next = |queue, id| self.first_in(queue, id).map(|id| Reverse((id, queue)));
-        let mut heads: BinaryHeap<_> = queues.filter_map(|queue| next(queue, 0)).collect();
-        let (mut found, mut budget) = (Vec::new(), max_bytes);
-        while found.len() < max_messages
-            && let Some(Reverse((id, queue))) = heads.pop()
-        {
-            let len = self.get(id).map_or(0, |entry| entry.len as usize);
-            if !found.is_empty() && budget < len {
-                break;
-            }
-            budget = budget.saturating_sub(len);
-            found.push((id, queue));
-            heads.extend(next(queue, id + 1));
-        }
-        found
-    }
-
     /// The messages of `subscription`, oldest first.
     pub(super) fn ids_by_subscription(&self, subscription: u64) -> impl Iterator<Item = u64> {
         self.by_subscription.range((subscription, 0)..=(subscription, u64::MAX)).map(|(_, id)| *id)
@@ -389,7 +365,7 @@ mod tests {
         queues.requeue(1, Some(51));
         assert_eq!(queues.set_aside_count(1, None), 0);
         let late = HeldQueueKey { is_late: true, slot: 7 };
-        assert_eq!(queues.oldest_in_queues(queues.queues_led_by(1), 9, 1000), [(1, late), (2, key(7)), (3, key(7))]);
+        assert_eq!([late, key(7)].map(|queue| Vec::from_iter(queues.ids_in(queue, 0))), [vec![1], vec![2, 3]]);
         queues.remove([2, 3]);
         assert_eq!(queues.slot_status(7, 1, || 51), SlotStatus::Clear, "a late message blocks nothing");
     }
@@ -405,14 +381,7 @@ mod tests {
         let holders = [(1, true), (2, false), (3, true)]
             .map(|(subscription, leads_a_queue)| HoldingSubscription { subscription, leads_a_queue });
         assert_eq!(queues.subscriptions(), holders);
-        let oldest_in_queues = |slots: &[Slot], max_messages, bytes| {
-            let oldest = queues.oldest_in_queues(slots.iter().copied().map(key), max_messages, bytes);
-            oldest.into_iter().map(|(id, queue)| (id, queue.slot)).collect::<Vec<_>>()
-        };
-        assert_eq!(oldest_in_queues(&[8, 7], 9, 1000), [(1, 7), (2, 7), (3, 8), (4, 7)]);
-        assert_eq!(oldest_in_queues(&[7], 2, 1000), [(1, 7), (2, 7)]);
-        assert_eq!(oldest_in_queues(&[7], 9, 29), [(1, 7), (2, 7)]);
-        assert_eq!(oldest_in_queues(&[7], 9, 0), [(1, 7)], "the first message always fits");
+        assert_eq!(Vec::from_iter(queues.ids_in(key(7), 2)), [2, 4]);
         assert_eq!(queues.remove([1, 2, 6]), (2, 20));
         assert_eq!((queues_led_by(&queues, 1), queues_led_by(&queues, 2)), (vec![7, 8], vec![]));
         assert_eq!(queues.remove([4]), (1, 10));
@@ -434,8 +403,8 @@ mod tests {
         }
         for leader in 0..SUBSCRIPTIONS {
             let slots: Vec<HeldQueueKey> = queues.queues_led_by(leader).collect();
-            while let ids @ [_, ..] = &*queues.oldest_in_queues(slots.iter().copied(), 2, 1000) {
-                queues.remove(ids.iter().map(|(id, _)| *id).collect::<Vec<_>>());
+            while let Some(id) = slots.iter().find_map(|slot| queues.first_in(*slot, 0)) {
+                queues.remove([id]);
             }
         }
         assert_eq!((queues.iter().count(), queues.totals_by_subscription().len()), (0, 0));
@@ -448,7 +417,7 @@ mod tests {
     struct NaiveModel(Vec<HeldEntry>);
 
     impl NaiveModel {
-        fn check(&self, queues: &HeldQueues, max_messages: usize, bytes: usize) -> Result<(), TestCaseError> {
+        fn check(&self, queues: &HeldQueues) -> Result<(), TestCaseError> {
             let Self(entries) = self;
             let ids = |keep: &dyn Fn(&HeldEntry) -> bool| -> Vec<u64> {
                 entries.iter().filter(|entry| keep(entry)).map(|entry| entry.id).collect()
@@ -480,15 +449,10 @@ mod tests {
             }
             prop_assert_eq!(queues.totals_by_subscription(), &totals_by_subscription);
             prop_assert_eq!(queues.subscriptions(), subscriptions);
-            let mut budget = bytes;
-            let mut fits = |entry: &HeldEntry| {
-                let fits = budget == bytes || entry.len as usize <= budget;
-                budget = budget.saturating_sub(entry.len as usize);
-                fits
-            };
-            let even = entries.iter().filter(|entry| entry.slot % 2 == 0 && entry.queue().is_some()).take(max_messages);
-            let first: Vec<_> = even.take_while(|entry| fits(entry)).map(|entry| (entry.id, key(entry.slot))).collect();
-            prop_assert_eq!(queues.oldest_in_queues((0..QUEUES).step_by(2).map(key), max_messages, bytes), first);
+            for slot in 0..QUEUES {
+                let expected = ids(&|entry| entry.queue() == Some(key(slot)));
+                prop_assert_eq!(queues.ids_in(key(slot), 0).collect::<Vec<_>>(), expected);
+            }
             Ok(())
         }
     }
@@ -521,8 +485,6 @@ mod tests {
         #[test]
         fn indexes_agree_with_a_full_scan(
             steps in proptest::collection::vec(step(), 1..80),
-            max_messages in 1..20usize,
-            bytes in 1..300usize,
         ) {
             let (mut queues, mut model) = (HeldQueues::default(), NaiveModel::default());
             for (id, step) in (1..).zip(steps) {
@@ -554,7 +516,7 @@ mod tests {
                 let removed = (gone.len() as u64, gone.iter().map(|entry| u64::from(entry.len)).sum());
                 prop_assert_eq!(queues.remove(gone.iter().map(|entry| entry.id)), removed);
                 model.0 = remaining;
-                model.check(&queues, max_messages, bytes)?;
+                model.check(&queues)?;
             }
         }
     }

@@ -144,7 +144,7 @@ impl TopicRegistry {
         let created_ms = self.times().time_of(oldest);
         let oldest_age_ms = created_ms.map(|ms| u64::try_from(now_ms - ms).unwrap_or_default());
         let set_aside = log.held.set_aside_count(subscription, None) + in_history;
-        HeldStatistics { messages: messages + in_history, set_aside, bytes, oldest_age_ms }
+        HeldStatistics { messages: messages + in_history, set_aside, bytes, oldest_age_ms, is_waiting: false }
     }
 
     fn collect_statistics(&self, topic: &Topic) -> TopicStatistics {

@@ -42,34 +42,50 @@ pub(super) async fn run_tenant_queue(
     let permits = Arc::new(Semaphore::new(1));
     let mut releases = PendingReleases::default();
     let mut next_tick = Instant::now();
+    // A change waits until the running steps have ended, and no new ones start meanwhile.
+    let mut next_change = None;
     loop {
-        let timer = state.next_timer(&tenant).map(|due| due.max(next_tick));
+        if let Some(change) = next_change.take_if(|_| releases.background.is_idle()) {
+            state.apply_change(change).await;
+        }
+        let may_start = next_change.is_none();
+        let timer = state.next_timer(&tenant).filter(|_| may_start).map(|due| due.max(next_tick));
         let next = tokio::select! {
             biased;
             Some(release_request) = release_requests.recv() => {
                 releases.add(release_request);
                 continue;
             }
-            Some(change) = changes.recv() => {
-                state.apply_change(change).await;
+            Some(change) = changes.recv(), if may_start => {
+                next_change = Some(change);
+                continue;
+            }
+            Some(step) = releases.background.finish_next(), if !releases.background.is_idle() => {
+                if let Some(released) = step.outcome {
+                    releases.apply(&step.topic, released);
+                    if step.has_due_timers && may_start {
+                        state.run_timers(&tenant, Some(&step.topic), &mut releases.background).await;
+                    }
+                }
                 continue;
             }
             next = requests.recv() => Some(next),
-            () = ready(()), if !releases.is_empty() => None,
+            () = ready(()), if may_start && releases.is_ready() => None,
             () = async { sleep_until(timer.unwrap_or(next_tick)).await }, if timer.is_some() => None,
         };
         match next {
-            Some(Some(first)) => collect_and_process_batch(&state, first, &mut requests, &permits).await,
-            Some(None) => return,
+            Some(Some(first)) => collect_and_process_batch(&state, first, &mut requests, &permits, &mut releases).await,
+            Some(None) => break,
             None => {}
         }
-        if !releases.is_empty() {
-            state.run_release_batch(&mut releases).await;
+        if may_start && releases.is_ready() {
+            state.continue_releases(&mut releases).await;
         }
         if timer.is_some_and(|due| due <= Instant::now()) {
-            next_tick = state.run_timers(&tenant).await;
+            next_tick = state.run_timers(&tenant, None, &mut releases.background).await;
         }
     }
+    while releases.background.finish_next().await.is_some() {}
 }
 
 async fn collect_and_process_batch(
@@ -77,6 +93,7 @@ async fn collect_and_process_batch(
     first: QueuedRequest,
     requests: &mut mpsc::Receiver<QueuedRequest>,
     permits: &Arc<Semaphore>,
+    releases: &mut PendingReleases,
 ) {
     fault_points::async_point("admitted").await;
     let is_full = first.message_count().max(first.request.change.measurements.len()) >= MAX_BATCH_MESSAGES;
@@ -94,7 +111,7 @@ async fn collect_and_process_batch(
         bytes += queued.bytes();
         batch.push(queued);
     }
-    state.process_batch(batch, permit).await;
+    state.process_batch(batch, permit, releases).await;
 }
 
 impl PipelineState {
@@ -113,17 +130,25 @@ impl PipelineState {
         }
     }
 
-    async fn process_batch(&self, batch: Vec<QueuedRequest>, mut permit: Option<OwnedSemaphorePermit>) {
+    async fn process_batch(
+        &self,
+        batch: Vec<QueuedRequest>,
+        mut permit: Option<OwnedSemaphorePermit>,
+        releases: &mut PendingReleases,
+    ) {
         let mut remaining = batch.into_iter();
         while remaining.len() > 0 {
-            let (part, mut routed) = self.route(&mut remaining);
+            let (mut part, mut routed) = self.route(&mut remaining);
             let mut to_release = self.hold_if_refusal_is_likely(&part, &mut routed);
+            self.hold_for_slow_plugins(&mut routed, &releases.background, &mut to_release);
             let transactions = Transactions::per_request(part.iter().map(QueuedRequest::transaction_kind));
             let mut evaluation = Evaluation::new(routed, transactions);
             self.run_filters(&mut evaluation).await;
             self.hold_for_processors(&mut evaluation, &mut to_release);
             self.run_transforms(&mut evaluation).await;
             fault_points::point("judged");
+            self.add_unevaluated_queues(&mut evaluation.routed, &mut to_release);
+            let unstored = self.take_unstored(&mut part, &mut evaluation);
             let permit = if remaining.len() == 0 { permit.take() } else { None };
             let mut newly_held = NewlyHeld::default();
             let overtaken = self.find_overtaken(&mut evaluation.routed);
@@ -133,11 +158,12 @@ impl PipelineState {
             let overtaking = overtaken.prepend_to(&mut changes);
             self.writer.submit(changes, permit).await;
             overtaking.await;
-            if has_set_aside || !newly_held.0.is_empty() {
+            if has_set_aside || !newly_held.0.is_empty() || !unstored.is_empty() {
                 // Wait for the commit, so that later messages of these sources see the held ones.
                 self.writer.wait_until_written().await;
             }
-            self.release_now(to_release).await;
+            self.queue_in_memory(unstored, &mut releases.background).await;
+            self.release_now(to_release, releases).await;
         }
     }
 }

@@ -119,6 +119,12 @@ impl NewlyHeld {
     }
 }
 
+/// Holds the messages that are behind a held one, so that no further plugin sees them before it.
+pub(super) fn hold_followers(routed: &mut [RoutedMessage]) {
+    let mut newly_held = NewlyHeld::default();
+    routed.iter_mut().filter(|routed| !routed.is_only_watched).for_each(|routed| newly_held.track(routed));
+}
+
 /// A plugin's position in a route, and the scope of its state there.
 #[derive(Clone, Copy)]
 pub(super) struct StatefulStep {
@@ -166,12 +172,6 @@ impl Evaluation {
     /// The number of plugins of this world in the longest route.
     pub(super) fn step_count(&self, world: World) -> usize {
         self.routed.iter().map(|routed| routed.route.instances(world).len()).max().unwrap_or_default()
-    }
-
-    /// Holds the messages that are behind a held one, so that no further plugin sees them before it.
-    pub(super) fn hold_followers(&mut self) {
-        let mut newly_held = NewlyHeld::default();
-        self.routed.iter_mut().filter(|routed| !routed.is_only_watched).for_each(|routed| newly_held.track(routed));
     }
 
     /// Ends the evaluation. Afterwards either all results of a message are held or none, and no state remains of the

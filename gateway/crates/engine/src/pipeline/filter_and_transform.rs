@@ -8,7 +8,7 @@ use tidegate_base::message::Message;
 use tidegate_base::telemetry::messages_dropped;
 use tidegate_plugin::{NewBody, PluginFault, World};
 
-use super::evaluation::{Evaluation, plugin_index};
+use super::evaluation::{Evaluation, hold_followers, plugin_index};
 use super::plugin_calls::PluginCalls;
 use super::{PipelineState, RouteOutcome, RoutedMessage};
 use crate::losses::LossReason;
@@ -37,6 +37,10 @@ impl PipelineState {
                     undone.insert(routed.number);
                     continue;
                 }
+                if has_canary && verdict == Err(PluginFault::Stopped) {
+                    // One of the versions may have been called.
+                    undone.insert(routed.number);
+                }
                 match verdict {
                     Ok(true) => {}
                     Ok(false) => routed.outcome = RouteOutcome::Dropped,
@@ -52,7 +56,7 @@ impl PipelineState {
             }
             if !failed_sources.is_empty() {
                 transactions.undo(|origin| origin.step == step && undone.contains(&origin.message));
-                evaluation.hold_followers();
+                hold_followers(&mut evaluation.routed);
             }
         }
     }
@@ -63,7 +67,7 @@ impl PipelineState {
         for step in 0..evaluation.step_count(World::Transform) {
             let has_faults = self.run_transform_step(evaluation, step).await;
             if self.run_processor_step(evaluation, step).await || has_faults {
-                evaluation.hold_followers();
+                hold_followers(&mut evaluation.routed);
             }
         }
         evaluation.settle();
@@ -130,6 +134,8 @@ impl PipelineState {
     /// and counted the fault.
     pub(super) fn apply_fault(&self, routed: &mut RoutedMessage, position: usize, fault: PluginFault) {
         routed.outcome = match self.on_fault(routed).for_fault(&fault, routed.route.topic.non_persistent) {
+            // No plugin has seen the message. It can wait even for a non-persistent topic.
+            _ if fault == PluginFault::Stopped => RouteOutcome::Held,
             OnFault::Pass => RouteOutcome::Passed,
             OnFault::SetAside | OnFault::Hold if routed.is_discarded_on_fault && fault.is_from_call() => {
                 RouteOutcome::Discarded

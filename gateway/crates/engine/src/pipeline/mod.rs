@@ -8,13 +8,17 @@
 //! timer. Under load, the next batch is filtered while the writer commits the previous one. Each plugin instance gets
 //! its messages of a batch together. A message on which a plugin fails is set aside or held, and released later by
 //! batches that alternate with those of new requests. A message for a processor is always held first, and released
-//! right after its commit.
+//! right after its commit. The messages for a slow plugin are held too, and released beside the batches
+//! (`background.rs`).
 //!
 //! A message gets the result that it would get alone, whatever else is in its batch; `evaluation.rs` says how.
 
+mod active_queues;
+mod background;
 mod batching;
 mod evaluation;
 mod filter_and_transform;
+mod holding;
 mod overtaking;
 mod plugin_calls;
 mod processors;
@@ -28,6 +32,7 @@ mod state_joining;
 mod state_reset;
 mod timers;
 mod topic_messages;
+mod waiting_in_memory;
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -212,6 +217,8 @@ struct RoutedMessage {
     is_late: bool,
     /// Whether earlier batches may have set aside messages that this one overtakes.
     may_overtake: bool,
+    /// Whether the tenant's task waits for the result. A slow plugin then leaves the message to the background.
+    is_foreground: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -397,6 +404,7 @@ impl RoutedMessage {
             arrived_ms: None,
             is_late: false,
             may_overtake: false,
+            is_foreground: false,
         }
     }
 
@@ -422,6 +430,11 @@ impl RoutedMessage {
         matches!(self.outcome, RouteOutcome::SetAside(_))
     }
 
+    /// Whether the message is held although nothing has failed for it, for example because a plugin is slow.
+    fn is_unevaluated(&self) -> bool {
+        self.fault.as_deref() == Some(&PluginFault::Stopped) || self.has_read_undone_keys
+    }
+
     /// The message that a retry starts from, and its first transform. Processors have changed their state for a message
     /// that is set aside, so they are not repeated for it.
     fn retry_start(&self) -> (&Arc<Message>, usize) {
@@ -445,6 +458,7 @@ impl RoutedMessage {
             arrived_ms: self.arrived_ms,
             is_late: self.is_late,
             may_overtake: self.may_overtake,
+            is_foreground: self.is_foreground,
             ..Self::new(self.request_index, self.original.clone(), self.route.clone(), kind)
         }
     }

@@ -45,8 +45,8 @@ struct CallKey<'a> {
     /// The subscription and the scope, if the plugin has state there.
     state: Option<(u64, StateScope)>,
     after_fault: AfterFault,
-    /// A use that has hit a limit runs on another thread, and must not take equal uses with it.
-    is_isolated: bool,
+    /// A slow use runs on another thread, and must not take equal uses with it.
+    is_slow: bool,
 }
 
 /// How a call treats the later messages of a source once the plugin has failed on one.
@@ -91,14 +91,14 @@ impl<'a> CallKey<'a> {
             to_canary: false,
             state: instance.uses_store().then(|| (route.id, StateScope::of_step(route, world, step))),
             after_fault,
-            is_isolated: instance.plugin_use().has_exceeded_limits(),
+            is_slow: instance.is_slow(),
         });
         let canary = canary.map(|canary| Self {
             instance: &canary.instance,
             to_canary: true,
             state: StateScope::of_canary(route).filter(|_| canary.instance.uses_store()).map(|scope| (route.id, scope)),
             after_fault: AfterFault::Continue,
-            is_isolated: canary.instance.plugin_use().has_exceeded_limits(),
+            is_slow: canary.instance.is_slow(),
         });
         current.into_iter().chain(canary)
     }
@@ -125,7 +125,7 @@ impl PipelineState {
             for key in CallKey::for_message(routed, world, step, on_fault) {
                 let instance = key.instance;
                 let call = *call_indexes.entry(key).or_insert_with_key(|key| {
-                    calls.push((key.after_fault.apply_to(instance), Vec::new()));
+                    calls.push((key.after_fault.apply_to(instance).stopping_if_slow(routed.is_foreground), Vec::new()));
                     mappings.push(CallMapping { targets: Vec::new(), to_canary: key.to_canary });
                     calls.len() - 1
                 });
@@ -190,7 +190,11 @@ impl CallMap<'_> {
             canary_results.remove(&index),
             &routed[index].route.canary,
         ) {
-            (Some(canary_result), Some(canary)) => (index, canary.decide(result, canary_result)),
+            // If only one version was evaluated, its result must not stand in for the other's.
+            (Some((Err(PluginFault::Stopped), _)), _) => (index, Err(PluginFault::Stopped)),
+            (Some(canary_result), Some(canary)) if !matches!(result.0, Err(PluginFault::Stopped)) => {
+                (index, canary.decide(result, canary_result))
+            }
             _ => (index, result.0),
         };
         current_results.into_iter().map(decide).collect()

@@ -126,7 +126,8 @@ impl ProcessorRun<'_> {
     async fn evaluate(&mut self, routed: &[RoutedMessage], indexes: &[usize], transactions: &mut Transactions) {
         let due = self.with_due_timers(routed, indexes, transactions);
         for (index, result) in self.call(routed, &due, true, transactions).await {
-            // The result of the message replaces a timer that has failed.
+            // The result of the message replaces a timer that has failed. After a timer that was stopped because the
+            // processor is slow, the message is stopped too.
             if let Some(Ok(outcome)) = result {
                 self.results.timers.insert(index, outcome);
             }
@@ -186,7 +187,8 @@ impl ProcessorRun<'_> {
             StatefulInput { source: message.source.clone(), state, event, now_ms }
         };
         let inputs = messages().enumerate().map(to_input).collect();
-        let mut current = processor.clone().with_store(store.clone());
+        let mut current =
+            processor.clone().with_store(store.clone()).stopping_if_slow(routed[indexes[0]].is_foreground);
         if route.on_fault(topics) != OnFault::Hold {
             current = current.setting_failures_aside();
         }

@@ -1,6 +1,6 @@
 //! Evaluates the oldest held messages of some queues, and commits the outcome.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use tidegate_base::notification_frame::encode_message;
@@ -8,12 +8,10 @@ use tidegate_base::process::fault_points;
 use tidegate_base::telemetry::{CORRUPT_REASON, messages_dropped};
 use tidegate_store::{Statement, StoreError};
 
+use super::active_queues::{ActiveQueues, SelectedMessage};
 use super::evaluation::{Evaluation, Transactions};
-use super::release_held::ActiveQueues;
 use super::remembered_results::RememberedResults;
-use super::{
-    DISCARDED_REASON, MAX_BATCH_BYTES, MAX_BATCH_MESSAGES, PipelineState, ReleaseSummary, RouteOutcome, RoutedMessage,
-};
+use super::{DISCARDED_REASON, MAX_BATCH_BYTES, PipelineState, ReleaseSummary, RouteOutcome, RoutedMessage};
 use crate::backlog::{HeldMetadata, HeldQueueKey, HeldRelease, SetAside, Topic};
 use crate::delivery::decode_held;
 use crate::losses::LossReason;
@@ -40,25 +38,54 @@ struct ReleasedBatch {
     has_failed: HashMap<HeldQueueKey, bool>,
 }
 
+/// What a batch has done to its queues.
+pub(super) struct ReleasedQueues {
+    summaries: HashMap<HeldQueueKey, ReleaseSummary>,
+    has_failed: HashMap<HeldQueueKey, bool>,
+}
+
+impl ReleasedQueues {
+    /// Informs the callers, and removes the queues that have failed again.
+    pub(super) fn apply_to(self, queues: &mut ActiveQueues) {
+        for (key, summary) in self.summaries {
+            for caller in queues.unblock(key) {
+                // The caller may have stopped waiting.
+                let _ = caller.progress.send(summary);
+            }
+        }
+        self.has_failed.into_iter().filter(|(_, has_failed)| *has_failed).for_each(|(key, _)| queues.remove(key));
+    }
+}
+
 impl PipelineState {
-    /// Evaluates the oldest messages of the queues, and removes the queues that are empty or failed again.
-    pub(super) async fn release_batch(&self, topic: &Arc<Topic>, queues: &mut ActiveQueues) -> Result<(), WriteError> {
+    /// The messages for the next batch. Removes the queues that are empty.
+    pub(super) fn select_held(
+        &self,
+        topic: &Topic,
+        queues: &mut ActiveQueues,
+        max_messages: usize,
+    ) -> Vec<SelectedMessage> {
         if self.writer.is_degraded() {
             // The release would only reach memory, so a crash would repeat it under other ids. Only an alarm is worth
             // that risk.
-            queues.retain(|queue, _| topic.has_held_alarm(*queue));
+            queues.retain(|queue| topic.has_held_alarm(queue));
         }
-        let mut oldest = topic.oldest_held_in_queues(queues, MAX_BATCH_MESSAGES, MAX_BATCH_BYTES);
-        let mut seen = HashSet::new();
-        oldest.retain(|(_, queue)| seen.insert(*queue) || !queues[queue].is_blocked);
-        if oldest.is_empty() {
-            return Ok(());
-        }
+        queues.select(max_messages, MAX_BATCH_BYTES, |queue, min_id| topic.first_held_in(queue, min_id))
+    }
+
+    /// Evaluates held messages of a topic, and commits the outcome.
+    pub(super) async fn release_batch(
+        &self,
+        topic: &Arc<Topic>,
+        selected: &[SelectedMessage],
+        is_foreground: bool,
+    ) -> Result<ReleasedQueues, WriteError> {
         let mut outcome = ReleasedBatch::default();
-        let (loaded, mut evaluation) = self.load_held(topic, &oldest, queues, &mut outcome).await.map_err(|error| {
+        let (loaded, mut evaluation) = self.load_held(topic, selected, &mut outcome).await.map_err(|error| {
             tracing::warn!(%error, cause = ?error, "cannot read held messages");
             WriteError::Failed
         })?;
+        evaluation.routed.iter_mut().for_each(|routed| routed.is_foreground = is_foreground);
         self.run_filters(&mut evaluation).await;
         self.run_transforms(&mut evaluation).await;
         fault_points::point("release-judged");
@@ -82,16 +109,7 @@ impl PipelineState {
         for (id, set_aside) in set_aside {
             topic.set_aside(id, set_aside);
         }
-        for (key, summary) in summaries {
-            let Some(queue) = queues.get_mut(&key) else { continue };
-            queue.is_blocked = false;
-            for caller in &queue.callers {
-                // The caller may have stopped waiting.
-                let _ = caller.progress.send(summary);
-            }
-        }
-        queues.retain(|key, _| has_failed.get(key) != Some(&true));
-        Ok(())
+        Ok(ReleasedQueues { summaries, has_failed })
     }
 
     /// Adds what the plugins have made of one held message.
@@ -138,12 +156,11 @@ impl PipelineState {
     async fn load_held(
         &self,
         topic: &Topic,
-        oldest: &[(u64, HeldQueueKey)],
-        queues: &ActiveQueues,
+        selected: &[SelectedMessage],
         outcome: &mut ReleasedBatch,
     ) -> Result<(Vec<LoadedMessage>, Evaluation), StoreError> {
-        let ids: Vec<u64> = oldest.iter().map(|(id, _)| *id).collect();
-        let mut unloaded: HashMap<u64, HeldQueueKey> = oldest.iter().copied().collect();
+        let ids: Vec<u64> = selected.iter().map(|message| message.id).collect();
+        let mut unloaded: HashMap<u64, &SelectedMessage> = ids.iter().copied().zip(selected).collect();
         let mut loaded = Vec::with_capacity(ids.len());
         let mut routed = Vec::with_capacity(ids.len());
         let consumers = topic.active_consumer_count() as u64;
@@ -160,21 +177,21 @@ impl PipelineState {
                 messages_dropped("subscription_deleted").increment(consumers);
                 continue;
             };
-            let Some(queue) = unloaded.remove(&id) else { continue };
+            let Some(&SelectedMessage { queue, ref discards, .. }) = unloaded.remove(&id) else { continue };
             routed.push(RoutedMessage {
                 step: usize::from(metadata.step),
                 first_transform: route.step_after_processors(metadata.processors.into()),
                 arrived_ms: metadata.arrived_ms,
                 is_late: queue.is_late,
                 may_overtake: !queue.is_late && topic.slot_has_set_aside(queue.slot),
-                is_discarded_on_fault: queues[&queue].callers.iter().any(|caller| caller.discards == Some(route.id)),
+                is_discarded_on_fault: discards.contains(&route.id),
                 ..RoutedMessage::new(loaded.len(), Arc::new(message), route, kind.into())
             });
             loaded.push(LoadedMessage { id, queue, metadata });
         }
-        for (id, queue) in unloaded {
+        for (id, message) in unloaded {
             outcome.releases.push(HeldRelease::without_result(id));
-            outcome.summaries.entry(queue).or_default().dropped += 1;
+            outcome.summaries.entry(message.queue).or_default().dropped += 1;
         }
         let mut evaluation = Evaluation::new(routed, Transactions::single());
         for (number, message) in loaded.iter().enumerate() {
@@ -188,8 +205,13 @@ impl ReleasedBatch {
     /// Leaves a message in its queue.
     fn keep(&mut self, message: &LoadedMessage, results: &[RoutedMessage], mut metadata: HeldMetadata) {
         // Only the first message of a queue blocks it.
-        self.has_failed.entry(message.queue).or_insert(!results[0].has_read_undone_keys);
-        metadata.error = results.iter().find_map(RoutedMessage::error).or_else(|| message.metadata.error.clone());
+        let error = results.iter().find_map(RoutedMessage::error);
+        let is_left_to_background = results[0].is_foreground
+            && results[0].route.is_slow()
+            && error.is_none()
+            && results.iter().any(RoutedMessage::is_unevaluated);
+        self.has_failed.entry(message.queue).or_insert(!is_left_to_background && !results[0].has_read_undone_keys);
+        metadata.error = error.or_else(|| message.metadata.error.clone());
         metadata.set_aside = message.metadata.set_aside.filter(|_| message.queue.is_late);
         self.update(message, &metadata);
     }

@@ -10,18 +10,20 @@
 //!
 //! A release may exceed the quota and use the reserve of a full store, because it deletes as much data as it adds.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidegate_base::message::Tenant;
 use tokio::sync::mpsc;
 
-use super::evaluation::{Evaluation, NewlyHeld};
-use super::routing::MAX_HEADER_BYTES;
-use super::{Pipeline, PipelineState, QueuedRequest, RouteOutcome, RoutedMessage};
-use crate::backlog::{HeldQueueKey, Topic, TopicKey};
-use crate::consumer;
+use super::active_queues::ActiveQueues;
+use super::background::Background;
+use super::release_batch::ReleasedQueues;
+use super::waiting_in_memory::MemoryQueue;
+use super::{MAX_BATCH_MESSAGES, Pipeline, PipelineState};
+use crate::backlog::{Topic, TopicKey};
 use crate::routing_table::SubscriptionRoute;
+use crate::writer::WriteError;
 
 /// A release batch has this many parts, each as large as a batch of requests, so that it catches up with newly held
 /// messages.
@@ -70,24 +72,18 @@ pub(super) struct ReleaseCaller {
     pub(super) discards: Option<u64>,
 }
 
-/// The queues of a topic that are being released.
-pub(super) type ActiveQueues = HashMap<HeldQueueKey, ActiveQueue>;
-
-#[derive(Default)]
-pub(super) struct ActiveQueue {
-    pub(super) callers: Vec<ReleaseCaller>,
-    /// Set until the message that has blocked the queue is gone. Until then, no plugin sees the later ones.
-    pub(super) is_blocked: bool,
-}
+/// Queues of held messages, by topic.
+pub(super) type QueuesByTopic = BTreeMap<Arc<TopicKey>, (Arc<Topic>, ActiveQueues)>;
 
 /// A tenant's releases in progress.
 #[derive(Default)]
 pub(super) struct PendingReleases {
-    /// Requests received since the last batch.
+    /// Requests that have not joined `topics` yet.
     requests: Vec<ReleaseRequest>,
     topics: QueuesByTopic,
     /// The topic that was processed last, for round robin.
-    last_topic_id: i64,
+    last_topic: Option<Arc<TopicKey>>,
+    pub(super) background: Background,
 }
 
 impl Pipeline {
@@ -156,121 +152,138 @@ impl PendingReleases {
         self.requests.push(request);
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.requests.is_empty() && self.topics.is_empty()
+    /// Whether there is work for a topic that has no step running.
+    pub(super) fn is_ready(&self) -> bool {
+        let requested = self.requests.iter().map(|request| request.topic.key());
+        let mut keys = requested.chain(self.topics.keys()).chain(self.background.topics.keys());
+        keys.any(|key| !self.background.is_busy(key))
     }
 
-    /// Adds the queues of the requests received since the last batch.
+    /// Adds the queues of the requests. A retry changes the order of its topic, so it waits for a running step.
     fn resolve_requests(&mut self) {
-        for ReleaseRequest { topic, subscriptions, caller } in self.requests.drain(..) {
+        let ready = self.requests.extract_if(.., |request| !self.background.is_busy(request.topic.key()));
+        for ReleaseRequest { topic, subscriptions, caller } in ready {
             for (subscription, except_plugins) in &subscriptions {
                 topic.requeue_set_aside(*subscription, *except_plugins);
             }
             for key in subscriptions.iter().flat_map(|(leader, _)| topic.queues_led_by(*leader)) {
-                let (_, queues) =
-                    self.topics.entry(topic.id).or_insert_with(|| (topic.clone(), ActiveQueues::default()));
-                let queue = queues.entry(key).or_insert(ActiveQueue { callers: Vec::new(), is_blocked: true });
-                queue.callers.push(caller.clone());
+                queues_of(&mut self.topics, &topic).add(key, Some(caller.clone()));
             }
         }
     }
 
-    /// Takes the next topic, round robin.
-    fn next_topic(&mut self) -> Option<(Arc<Topic>, ActiveQueues)> {
-        let (&next, _) = self.topics.range(self.last_topic_id + 1..).next().or(self.topics.first_key_value())?;
-        self.last_topic_id = next;
-        self.topics.remove(&next)
+    /// The topics that have no step running, round robin.
+    fn ready_topics(&self) -> Vec<Arc<TopicKey>> {
+        let ready = self.topics.keys().filter(|key| !self.background.is_busy(key)).cloned();
+        let (mut next, earlier): (Vec<_>, Vec<_>) = ready.partition(|key| Some(key) > self.last_topic.as_ref());
+        next.extend(earlier);
+        next
+    }
+
+    /// Applies the outcome of a batch of a topic.
+    pub(super) fn apply(&mut self, topic: &TopicKey, released: Result<ReleasedQueues, WriteError>) {
+        if let Some((_, queues)) = self.topics.get_mut(topic)
+            && !apply_outcome(released, queues)
+        {
+            self.topics.remove(topic);
+        }
     }
 }
 
-/// Queues of held messages, by topic row id.
-pub(super) type QueuesByTopic = BTreeMap<i64, (Arc<Topic>, ActiveQueues)>;
+pub(super) fn queues_of<'a>(topics: &'a mut QueuesByTopic, topic: &Arc<Topic>) -> &'a mut ActiveQueues {
+    let (known, queues) = topics.entry(topic.key().clone()).or_insert_with(|| (topic.clone(), ActiveQueues::default()));
+    // The topic may have been deleted and created again.
+    known.clone_from(topic);
+    queues
+}
+
+/// Returns whether the release can continue. Otherwise the job that retries held messages takes over.
+fn apply_outcome(released: Result<ReleasedQueues, WriteError>, queues: &mut ActiveQueues) -> bool {
+    match released {
+        Ok(released) => {
+            released.apply_to(queues);
+            true
+        }
+        Err(error) => {
+            tracing::warn!(%error, "cannot release held messages");
+            false
+        }
+    }
+}
 
 impl PipelineState {
-    /// Holds messages until their request is accepted, if another topic is about to refuse it and their plugins may
-    /// remember them. Returns the queues that they start.
-    pub(super) fn hold_if_refusal_is_likely(
-        &self,
-        requests: &[QueuedRequest],
-        routed: &mut [RoutedMessage],
-    ) -> QueuesByTopic {
-        let mut queues = QueuesByTopic::new();
-        let is_at_risk = |routed: &RoutedMessage| {
-            routed.outcome == RouteOutcome::Passed
-                && requests[routed.request_index].may_be_rejected()
-                && routed.route.may_remember_messages()
-                && !(routed.is_only_watched || routed.route.topic.non_persistent)
-        };
-        let has_several_topics = routed.windows(2).any(|pair| pair[0].route.topic != pair[1].route.topic);
-        if !has_several_topics || !routed.iter().any(is_at_risk) {
-            return queues;
-        }
-        let mut bytes_by_topic: HashMap<Arc<TopicKey>, usize> = HashMap::new();
-        for routed in &*routed {
-            *bytes_by_topic.entry(routed.route.topic.clone()).or_default() +=
-                routed.message.body.len() + MAX_HEADER_BYTES;
-        }
-        bytes_by_topic.retain(|key, bytes| self.topics.get(key).is_some_and(|topic| topic.would_reject(*bytes as u64)));
-        let is_for_full_topic = |routed: &RoutedMessage| bytes_by_topic.contains_key(&routed.route.topic);
-        for request in routed.chunk_by_mut(|routed, next| routed.request_index == next.request_index) {
-            if request.iter().any(is_for_full_topic) {
-                // Whether a request fits into a plugin's own topic depends on the plugin's result.
-                let to_hold = request.iter_mut().filter(|routed| is_at_risk(routed) && !is_for_full_topic(routed));
-                to_hold.for_each(|routed| self.hold_until_committed(routed, &mut queues));
-            }
-        }
-        let mut newly_held = NewlyHeld::default();
-        routed.iter_mut().filter(|routed| !routed.is_only_watched).for_each(|routed| newly_held.track(routed));
-        queues
+    fn has_slow_plugin(&self, topic: &Topic) -> bool {
+        let route = |subscription| self.routes.get(&topic.key().tenant, subscription);
+        topic.holding_subscriptions().into_iter().filter_map(route).any(|route| route.is_slow())
     }
 
-    /// Holds the messages that have passed the filters of a route with processors, and the messages behind them. Adds
-    /// the queues that they start.
-    pub(super) fn hold_for_processors(&self, evaluation: &mut Evaluation, queues: &mut QueuesByTopic) {
-        for routed in &mut evaluation.routed {
-            if routed.outcome == RouteOutcome::Passed && routed.route.has_processors() {
-                self.hold_until_committed(routed, queues);
-            }
-        }
-        if !queues.is_empty() {
-            evaluation.hold_followers();
-        }
-    }
-
-    fn hold_until_committed(&self, routed: &mut RoutedMessage, queues: &mut QueuesByTopic) {
-        routed.outcome = RouteOutcome::Held;
-        if let Some(topic) = self.topics.get(&routed.route.topic) {
-            let (_, slots) = queues.entry(topic.id).or_insert_with(|| (topic, ActiveQueues::default()));
-            slots.entry(HeldQueueKey::of_slot(consumer::slot_of(&routed.message.source))).or_default();
-        }
-    }
-
-    /// Releases these queues before the next batch, so that slow processors apply backpressure to producers.
-    pub(super) async fn release_now(&self, queues: QueuesByTopic) {
-        for (topic, mut queues) in queues.into_values() {
-            while !queues.is_empty() && !self.stop_releases.is_cancelled() {
-                if let Err(error) = self.release_batch(&topic, &mut queues).await {
-                    tracing::warn!(%error, "cannot release held messages");
+    /// Releases these queues before the next batch, so that processors apply backpressure to producers. Leaves those
+    /// with a slow plugin to the background.
+    pub(super) async fn release_now(&self, topics: QueuesByTopic, releases: &mut PendingReleases) {
+        for (key, (topic, mut queues)) in topics {
+            while !self.stop_releases.is_cancelled() {
+                if releases.background.has_topic(&key) || self.has_slow_plugin(&topic) {
+                    releases.background.add_topic(&key);
+                    queues_of(&mut releases.topics, &topic).merge(queues);
+                    break;
+                }
+                let selected = self.select_held(&topic, &mut queues, MAX_BATCH_MESSAGES);
+                if selected.is_empty() || !apply_outcome(self.release_batch(&topic, &selected, true).await, &mut queues)
+                {
                     break;
                 }
             }
         }
     }
 
-    pub(super) async fn run_release_batch(&self, releases: &mut PendingReleases) {
-        // Messages held by earlier batches only appear in memory once they are committed.
-        self.writer.wait_until_written().await;
-        releases.resolve_requests();
-        for _ in 0..PARTS_PER_RELEASE {
-            if self.stop_releases.is_cancelled() {
-                *releases = PendingReleases::default();
-            }
-            let Some((topic, mut queues)) = releases.next_topic() else { return };
-            match self.release_batch(&topic, &mut queues).await {
-                Ok(()) if queues.is_empty() => {}
-                Ok(()) => drop(releases.topics.insert(topic.id, (topic, queues))),
-                Err(error) => tracing::warn!(%error, "cannot release held messages"),
+    /// Starts a step for each ready topic with a slow plugin, and releases a few batches of the others.
+    pub(super) async fn continue_releases(self: &Arc<Self>, releases: &mut PendingReleases) {
+        if self.stop_releases.is_cancelled() {
+            releases.requests.clear();
+            releases.topics.clear();
+            releases.background.topics.values_mut().for_each(|topic| topic.in_memory = MemoryQueue::default());
+        }
+        if releases.requests.iter().any(|request| !releases.background.is_busy(request.topic.key())) {
+            // Messages that others have held, such as a refill, only appear in memory once they are committed.
+            self.writer.wait_until_written().await;
+            releases.resolve_requests();
+        }
+        self.start_steps_from_memory(&mut releases.background);
+        let mut parts = 0;
+        while parts < PARTS_PER_RELEASE
+            && let ready @ [_, ..] = &*releases.ready_topics()
+        {
+            for key in ready {
+                if parts == PARTS_PER_RELEASE {
+                    break;
+                }
+                releases.last_topic = Some(key.clone());
+                parts += usize::from(self.continue_topic(key, releases).await);
             }
         }
+        releases.background.remove_finished_topics(|key| releases.topics.contains_key(key));
+    }
+
+    /// Starts a step or releases a batch, and removes a topic that has no messages left. Returns whether it has
+    /// released a batch.
+    async fn continue_topic(self: &Arc<Self>, key: &Arc<TopicKey>, releases: &mut PendingReleases) -> bool {
+        let Some((topic, queues)) = releases.topics.get_mut(key) else { return false };
+        let topic = topic.clone();
+        let is_slow = self.has_slow_plugin(&topic);
+        let size = if is_slow { releases.background.add_topic(key).step_size } else { MAX_BATCH_MESSAGES };
+        let selected = self.select_held(&topic, queues, size);
+        if selected.is_empty() {
+            releases.topics.remove(key);
+            return false;
+        }
+        if is_slow {
+            let pipeline = self.clone();
+            releases.background.start(key.clone(), selected.len(), async move {
+                Some(pipeline.release_batch(&topic, &selected, false).await)
+            });
+        } else {
+            releases.apply(key, self.release_batch(&topic, &selected, true).await);
+        }
+        !is_slow
     }
 }

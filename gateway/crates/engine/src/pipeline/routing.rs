@@ -74,7 +74,8 @@ impl PipelineState {
                 return Err(WriteError::FanOut { messages: fan_out_messages, bytes: fan_out_bytes });
             }
             let outcome = if status == SlotStatus::Blocked { RouteOutcome::Held } else { RouteOutcome::Passed };
-            routed.push(RoutedMessage { outcome, may_overtake: status == SlotStatus::HasSetAside, ..candidate });
+            let may_overtake = status == SlotStatus::HasSetAside;
+            routed.push(RoutedMessage { outcome, may_overtake, is_foreground: true, ..candidate });
             Ok(())
         };
         for message in &request.messages {
@@ -94,7 +95,7 @@ impl PipelineState {
                         && only_watched.len() < MAX_PART_MESSAGES
                     {
                         let candidate = RoutedMessage::new(index, message.clone(), route, kind);
-                        only_watched.push(RoutedMessage { is_only_watched: true, ..candidate });
+                        only_watched.push(RoutedMessage { is_only_watched: true, is_foreground: true, ..candidate });
                     }
                     continue;
                 };

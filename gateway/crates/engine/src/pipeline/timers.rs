@@ -1,6 +1,7 @@
-//! Wakes the processors whose timers are due, and drops expired keys. Runs between a tenant's batches, so it never overlaps with a release.
+//! Wakes the processors whose timers are due, and drops expired keys. That happens between a tenant's batches, or for a
+//! slow plugin as a step in the background, so it never overlaps with a release of the same topic.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,15 +9,15 @@ use bytes::Bytes;
 use tidegate_base::message::{Action, ApiName, Message, RecordRef, Tenant};
 use tokio::time::Instant;
 
+use super::background::Background;
 use super::evaluation::{Evaluation, Transactions};
 use super::overtaking::mark_overtaken_in_batch;
 use super::{PipelineState, RouteOutcome, RoutedMessage};
-use crate::backlog::{MissedTopics, TopicMessage};
+use crate::backlog::TopicKey;
 use crate::consumer::slot_of;
 use crate::plugin_state::StateKey;
 use crate::routing_table::SubscriptionRoute;
 use crate::subscription_state::SubscriptionState;
-use crate::writer::Change;
 
 /// Timers that are due within this time share a commit.
 pub(super) const MIN_TICK: Duration = Duration::from_millis(100);
@@ -32,28 +33,69 @@ impl PipelineState {
         Some(Instant::now() + Duration::from_millis(u64::try_from(due_ms - self.topics.now_ms()).unwrap_or(0)))
     }
 
-    /// Runs due timers, up to each subscription's limit. Returns the earliest time for the next run.
-    pub(super) async fn run_timers(&self, tenant: &Tenant) -> Instant {
+    /// Runs due timers, up to each subscription's limit, of one topic or of all. Returns the earliest time for the next
+    /// run.
+    pub(super) async fn run_timers(
+        self: &Arc<Self>,
+        tenant: &Tenant,
+        only_topic: Option<&Arc<TopicKey>>,
+        background: &mut Background,
+    ) -> Instant {
         let per_second = self.limits.wakeups_per_second;
         let per_tick = per_second.div_ceil(Duration::from_secs(1).div_duration_f32(MIN_TICK).round() as u32);
+        let mut slow: BTreeMap<Arc<TopicKey>, Vec<_>> = BTreeMap::new();
         for (route, state) in self.routes.states(tenant) {
             let now_ms = self.topics.now_ms();
-            if self.topics.get(&route.topic).is_some_and(|topic| topic.has_blocked_slots()) {
+            if only_topic.is_some_and(|topic| *topic != route.topic) {
+                continue;
+            }
+            if background.is_busy(&route.topic) {
+                background.add_topic(&route.topic).has_due_timers |=
+                    state.next_due_ms().is_some_and(|due| due <= now_ms);
+                continue;
+            }
+            let is_waiting = background.has_topic(&route.topic);
+            if is_waiting || self.topics.get(&route.topic).is_some_and(|topic| topic.has_blocked_slots()) {
                 state.keep_expired_keys(now_ms, now_ms + KEY_DELAY_MS, self.limits.state);
             }
             let due = state.take_due(now_ms, per_tick as usize);
-            if !due.is_empty() {
-                self.wake_sources(&route, &state, due).await;
+            let ready = self.ready_timers(&route, &state, due).await;
+            if ready.is_empty() {
+                continue;
             }
+            if route.is_slow() {
+                slow.entry(route.topic.clone()).or_default().push((route, state, ready));
+            } else {
+                self.wake_sources(&route, &state, &ready, true).await;
+            }
+        }
+        for (topic, timers) in slow {
+            let pipeline = self.clone();
+            background.start(topic, 0, async move {
+                for (route, state, ready) in timers {
+                    pipeline.wake_sources(&route, &state, &ready, false).await;
+                }
+                None
+            });
         }
         Instant::now() + Duration::from_secs(1) * per_tick / per_second
     }
 
-    async fn wake_sources(&self, route: &Arc<SubscriptionRoute>, state: &SubscriptionState, due: Vec<StateKey>) {
+    /// Returns the due timers that can run now, and postpones the others.
+    async fn ready_timers(
+        &self,
+        route: &SubscriptionRoute,
+        state: &SubscriptionState,
+        due: Vec<StateKey>,
+    ) -> Vec<StateKey> {
+        if due.is_empty() {
+            return due;
+        }
         // A source's held messages come before its timer, and appear in memory only once they are committed.
         self.writer.wait_until_written().await;
         let topic = self.topics.get(&route.topic);
-        let (mut ready, mut sources) = (Vec::new(), HashSet::new());
+        let mut ready = Vec::new();
+        let mut sources = HashSet::new();
         for key in due {
             let is_held = topic.as_ref().is_some_and(|topic| topic.has_held_messages(slot_of(&key.1)));
             if is_held || !route.has_processor_at(key.0) {
@@ -63,42 +105,29 @@ impl PipelineState {
                 ready.push(key);
             }
         }
-        let failed = self.wake_and_commit(route, state, &ready).await;
-        for (_, key) in ready.iter().enumerate().filter(|(index, _)| failed.as_ref().is_none_or(|f| f.contains(index)))
-        {
-            state.postpone(key, self.topics.now_ms() + RETRY_DELAY_MS);
-        }
+        ready
     }
 
-    /// Returns the indexes of the timers on which a plugin failed, or `None` if the commit failed.
-    async fn wake_and_commit(
+    /// Runs timers, commits their results, and postpones those that have failed.
+    async fn wake_sources(
         &self,
         route: &Arc<SubscriptionRoute>,
         state: &SubscriptionState,
         timers: &[StateKey],
-    ) -> Option<HashSet<usize>> {
+        is_foreground: bool,
+    ) {
         // After a restart a timer can be hours late, but a refill fires it when it is due.
         let due_ms = |key| self.topics.to_wall_ms(state.due_ms(key).unwrap_or_else(|| self.topics.now_ms()));
-        let routed =
-            timers.iter().enumerate().map(|(index, key)| timer_event(index, route, key, due_ms(key))).collect();
-        let mut evaluation = Evaluation::new(routed, Transactions::single());
+        let to_event = |(index, key)| RoutedMessage { is_foreground, ..timer_event(index, route, key, due_ms(key)) };
+        let mut evaluation = Evaluation::new(timers.iter().enumerate().map(to_event).collect(), Transactions::single());
         self.run_transforms(&mut evaluation).await;
         mark_overtaken_in_batch(&mut evaluation.routed);
-        let missed = Some(MissedTopics::default());
-        let mut failed = HashSet::new();
-        let mut messages = Vec::new();
-        for routed in &evaluation.routed {
-            if routed.outcome == RouteOutcome::Held {
-                failed.insert(routed.request_index);
-                continue;
-            }
-            let message = self.build_topic_message(routed, &evaluation.remembered, &mut None).ok()?;
-            messages.extend(message.map(|message| TopicMessage { missed: missed.clone(), ..message }));
+        let held = evaluation.routed.iter().filter(|routed| routed.outcome == RouteOutcome::Held);
+        let failed: HashSet<usize> = held.map(|routed| routed.request_index).collect();
+        let is_committed = self.commit_results(evaluation).await;
+        for (_, key) in timers.iter().enumerate().filter(|(index, _)| !is_committed || failed.contains(index)) {
+            state.postpone(key, self.topics.now_ms() + RETRY_DELAY_MS);
         }
-        let states = evaluation.transactions.take(0);
-        // The writer has logged any error.
-        self.writer.commit(Change { messages, states, ..Change::default() }).await.ok()?;
-        Some(failed)
     }
 }
 

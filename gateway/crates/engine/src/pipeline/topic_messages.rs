@@ -13,7 +13,7 @@ use super::evaluation::{Evaluation, NewlyHeld};
 use super::remembered_results::RememberedResults;
 use super::state_joining::StateJoiner;
 use super::{PipelineState, QueuedRequest, RouteOutcome, RoutedMessage};
-use crate::backlog::{TopicKey, TopicMessage};
+use crate::backlog::{MissedTopics, TopicKey, TopicMessage};
 use crate::consumer;
 use crate::losses::LossReason;
 use crate::writer::{Change, CommitReply, WriteError};
@@ -53,10 +53,7 @@ impl PipelineState {
                     Ok(topic_message) => request_messages.extend(topic_message),
                     // Drop the notification rather than fail the request, because the change that it reports has
                     // already happened.
-                    Err(WriteError::FrameTooLarge { .. }) if routed.is_notification => {
-                        messages_dropped("too_large").increment(1);
-                        self.topics.record_queue_loss(&routed.route.topic, LossReason::TooLarge, 1);
-                    }
+                    Err(WriteError::FrameTooLarge { .. }) if routed.is_notification => self.drop_too_large(&routed),
                     Err(error) => topic_messages[routed.request_index] = Err(error),
                 }
             }
@@ -78,6 +75,31 @@ impl PipelineState {
             }
         }
         changes
+    }
+
+    /// Commits the results of an evaluation that no request waits for, and leaves out the held messages. Returns
+    /// whether it has succeeded.
+    pub(super) async fn commit_results(&self, mut evaluation: Evaluation) -> bool {
+        let missed = Some(MissedTopics::default());
+        let mut messages = Vec::new();
+        for routed in evaluation.routed.iter().filter(|routed| routed.outcome != RouteOutcome::Held) {
+            match self.build_topic_message(routed, &evaluation.remembered, &mut None) {
+                Ok(message) => {
+                    messages.extend(message.map(|message| TopicMessage { missed: missed.clone(), ..message }))
+                }
+                // A timer is repeated, but the message of a non-persistent topic is not.
+                Err(_) if routed.route.topic.non_persistent => self.drop_too_large(routed),
+                Err(_) => return false,
+            }
+        }
+        let states = evaluation.transactions.take(0);
+        // The writer has logged any error.
+        self.writer.commit(Change { messages, states, ..Change::default() }).await.is_ok()
+    }
+
+    fn drop_too_large(&self, routed: &RoutedMessage) {
+        messages_dropped("too_large").increment(1);
+        self.topics.record_queue_loss(&routed.route.topic, LossReason::TooLarge, 1);
     }
 
     /// Adds a notification, merging it with the previous one if both are for the same subscription and fit in one

@@ -35,7 +35,7 @@ impl CallLimits {
     pub(crate) fn for_instance(instance: &PluginInstance) -> Self {
         let limits = match &instance.plugin().0 {
             // One message at a time, so that other instances do not have to wait for a whole batch.
-            _ if instance.has_exceeded_limits() => Self { messages: 1, bytes: 0 },
+            _ if instance.is_slow() => Self { messages: 1, bytes: 0 },
             // The interpreter is about twenty times slower.
             plugin if plugin.is_interpreted() => Self { messages: 8, bytes: 32 << 10 },
             // A script may parse each body, at about 30 MB/s.
@@ -141,7 +141,7 @@ impl PluginCaller {
     /// failure get a fault.
     ///
     /// May return results for only the first messages: retries stop at `deadline`, since other work is waiting for the
-    /// thread, and when the instance has to move to the isolation worker.
+    /// thread, and when the use has become slow.
     pub(crate) fn call_with_retry<C: PluginCall>(
         &self,
         instance: &PluginInstance,
@@ -150,7 +150,8 @@ impl PluginCaller {
         stopwatch: CpuStopwatch,
         deadline: Instant,
     ) -> CallResults<C> {
-        let (is_fresh, was_isolated) = (live.is_none(), instance.has_exceeded_limits());
+        let is_fresh = live.is_none();
+        let was_slow = instance.is_slow();
         match self.call_once::<C>(instance, live, batch, stopwatch) {
             Ok(results) => results,
             Err(fault) if is_fresh && batch.messages().len() == 1 => vec![Err(fault)],
@@ -160,7 +161,7 @@ impl PluginCaller {
                 let mut results = Vec::new();
                 for single in batch.singletons() {
                     let is_out_of_time = !results.is_empty() && Instant::now() >= deadline;
-                    if is_out_of_time || instance.has_exceeded_limits() != was_isolated {
+                    if is_out_of_time || instance.is_slow() != was_slow {
                         break;
                     }
                     results.push(self.retry_single::<C>(instance, live, &single));

@@ -141,7 +141,7 @@ impl LiveDriver {
 }
 
 fn report_fault(caller: &PluginCaller, instance: &PluginInstance, fault: &PluginFault) {
-    instance.isolate_if_over_limits(fault, slice::from_ref(instance.plugin_use()));
+    instance.mark_slow_if_over_limits(fault, slice::from_ref(instance.plugin_use()));
     instance.plugin_use().record_fault(fault);
     caller.report_fault(instance, fault);
 }

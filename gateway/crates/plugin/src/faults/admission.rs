@@ -89,7 +89,7 @@ pub(crate) fn record_failed_call<M: CallInput>(
     // Otherwise the retry of each message shows whose it is.
     let are_uses_known = messages.iter().all(|message| ptr::eq(instance.uses_of(message), first_uses));
     let uses: &[Arc<PluginUse>] = if are_uses_known { first_uses } else { &[] };
-    instance.isolate_if_over_limits(fault, uses);
+    instance.mark_slow_if_over_limits(fault, uses);
     if !is_plugin_at_fault || instance.0.is_replay {
         return;
     }

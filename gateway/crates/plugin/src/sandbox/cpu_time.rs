@@ -59,7 +59,8 @@ impl CpuStopwatch {
         measured
     }
 
-    fn elapsed_at(&self, now: Instant) -> Duration {
+    /// The CPU time from the start up to `now`.
+    pub(crate) fn elapsed_at(&self, now: Instant) -> Duration {
         let wall_time = now.duration_since(self.started);
         if wall_time < WALL_CLOCK_THRESHOLD {
             wall_time

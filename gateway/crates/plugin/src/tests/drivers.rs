@@ -52,7 +52,7 @@ async fn a_fault_ends_only_its_own_instance() {
         assert!(receive(&mut driver, "").await.unwrap_err().contains("has ended"));
         assert_eq!(receive(&mut neighbour, "").await.unwrap().send, [calls]);
     }
-    assert!(instance.has_exceeded_limits());
+    assert!(instance.is_slow());
 
     for source in ["a", "b", "c"] {
         let event = StatefulEvent::Raw(Arc::new(RawMessage::default()), "#".into());

@@ -20,7 +20,7 @@ async fn the_time_limit_is_for_one_message() {
     assert_eq!(run_filter(&plugins, &slow, messages_of_types(cheap_then_costly)).await, vec![Ok(true); 500]);
     for instance in [alternating, slow] {
         let usage = plugins.usage(&"t1".into(), instance.plugin().id());
-        assert!(usage.faults == [0; PluginFault::KINDS.len()] && !instance.has_exceeded_limits(), "{usage:?}");
+        assert!(usage.faults == [0; PluginFault::KINDS.len()], "{usage:?}");
     }
 }
 

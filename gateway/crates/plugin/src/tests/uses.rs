@@ -57,7 +57,7 @@ async fn a_shared_call_counts_a_fault_only_for_the_uses_of_its_message() {
 
     plugins.quarantine().lift(good.tenant(), picky.id());
     assert_eq!(call(&good, &[("loop", &unlucky), ("a", &good)]).await, ["deadline", "ok"]);
-    assert!(unlucky.plugin_use().has_exceeded_limits() && !good.plugin_use().has_exceeded_limits());
+    assert!(unlucky.plugin_use().is_slow() && !good.plugin_use().is_slow());
 }
 
 #[tokio::test]

@@ -17,6 +17,7 @@ use tidegate_base::message::Tenant;
 
 use crate::faults::failure_tracker::FailureTracker;
 use crate::faults::usage_and_failures::UsageCounters;
+use crate::workers::pace::Pace;
 use crate::{PluginFault, PluginId, PluginUsage, QuarantineEntry};
 
 /// [`PluginUse::recent_faults`] starts again after this time without a fault.
@@ -95,7 +96,7 @@ pub struct PluginUse {
     quarantine: Mutex<Option<QuarantineEntry>>,
     /// Whether `quarantine` has an entry. This is read for every message.
     is_quarantined: AtomicBool,
-    has_exceeded_limits: AtomicBool,
+    pub(crate) pace: Pace,
     recent_faults: Mutex<Option<RecentFaults>>,
 }
 
@@ -107,7 +108,7 @@ impl PluginUse {
             failures: Mutex::default(),
             quarantine: Mutex::default(),
             is_quarantined: AtomicBool::new(false),
-            has_exceeded_limits: AtomicBool::new(false),
+            pace: Pace::default(),
             recent_faults: Mutex::default(),
         }
     }
@@ -175,14 +176,11 @@ impl PluginUse {
         self.failures.lock()
     }
 
-    /// Whether a call has ever hit the time or memory limit.
+    /// Whether the use takes so long for its messages, or has so recently hit the time or memory limit, that nobody else
+    /// should wait for it. Its calls then run on other threads than those of the quick uses.
     #[must_use]
-    pub fn has_exceeded_limits(&self) -> bool {
-        self.has_exceeded_limits.load(Relaxed)
-    }
-
-    pub(crate) fn record_limit_exceeded(&self) {
-        self.has_exceeded_limits.store(true, Relaxed);
+    pub fn is_slow(&self) -> bool {
+        self.pace.is_slow()
     }
 
     /// Why and since when the use is in quarantine, if it is.

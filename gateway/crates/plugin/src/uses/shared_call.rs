@@ -16,8 +16,8 @@ pub(crate) struct SharedCall {
     groups: Vec<Vec<Arc<PluginUse>>>,
     /// The index in `groups`, by the address of the message.
     group_of_message: FastHashMap<usize, usize>,
-    /// Whether the call has hit the time or memory limit, for whichever use.
-    pub(crate) has_exceeded_limits: AtomicBool,
+    /// Whether the call has turned out slow, for whichever use.
+    pub(crate) is_slow: AtomicBool,
 }
 
 impl SharedCall {
@@ -33,7 +33,7 @@ impl SharedCall {
             }
             group_of_message.insert(Arc::as_ptr(message).addr(), groups.len() - 1);
         }
-        Self { groups, group_of_message, has_exceeded_limits: AtomicBool::new(false) }
+        Self { groups, group_of_message, is_slow: AtomicBool::new(false) }
     }
 
     pub(crate) fn uses_of<M>(&self, message: &Arc<M>) -> Option<&[Arc<PluginUse>]> {

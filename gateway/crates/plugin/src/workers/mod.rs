@@ -2,6 +2,7 @@
 
 pub(crate) mod batch_split;
 pub(crate) mod fair_lock;
+pub(crate) mod pace;
 mod poll_batch;
 pub(crate) mod pool;
 pub(crate) mod thread;

@@ -6,9 +6,12 @@
 //!
 //! Instances are assigned to one thread fewer than there are cores. A decoder's large batch is split between its own
 //! thread and the idle ones, which include an extra thread for the last core. So it never waits for a second queue.
+//!
+//! [Slow](super::pace) uses have a second set of such threads, where they wait only for each other.
 
 use std::collections::HashSet;
 use std::num::NonZeroUsize;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -51,10 +54,9 @@ fn is_batch_full<C: PluginCall>(pending: &PendingBatch<C>, cpu_time: Duration) -
 /// The worker threads.
 pub(crate) struct WorkerPool {
     caller: Arc<PluginCaller>,
-    /// One queue per worker. The last worker is the isolation worker. It runs instances that have hit the time or
-    /// memory limit, or are slow to configure, so that they cannot delay the others.
+    /// One queue per worker. The second half are the workers for slow uses.
     queues: Vec<Arc<WorkerQueue>>,
-    /// Instances are assigned to this many of the first workers.
+    /// Instances are assigned to this many of the first workers of a half.
     assignable_workers: usize,
     /// The queue of the trial thread, which validates settings and runs samples. A guest that hangs there does not
     /// delay live messages.
@@ -95,7 +97,7 @@ impl WorkerPool {
             );
             Ok(queue)
         };
-        let queues = (0..=cores).map(|number| spawn_worker(format!("tidegate-wasm-{number}"), Worker::run));
+        let queues = (0..2 * cores).map(|number| spawn_worker(format!("tidegate-wasm-{number}"), Worker::run));
         let queues = queues.collect::<Result<_, _>>().map_err(start_error)?;
         let trial_queue = spawn_worker("tidegate-trials".into(), Worker::run_at_low_priority).map_err(start_error)?;
         Ok(Self {
@@ -164,15 +166,15 @@ impl WorkerPool {
         self.run_on_worker(instance, false, JobKind::Ordinary, work).await
     }
 
-    /// Runs `work` on the isolation worker if `is_isolated` is set, and otherwise on the worker of the instance.
+    /// Runs `work` on the worker of the instance. With `is_slow`, that is a worker for slow uses in any case.
     pub(crate) async fn run_on_worker<T: Send + 'static>(
         &self,
         instance: &PluginInstance,
-        is_isolated: bool,
+        is_slow: bool,
         kind: JobKind,
         work: impl FnOnce(&mut Worker, &PluginInstance) -> T + Send + 'static,
     ) -> Result<T, PluginFault> {
-        let queue = &self.queues[self.worker_index(instance, is_isolated.then(|| self.isolation_worker()))];
+        let queue = &self.queues[self.worker_index(instance, is_slow || instance.is_slow())];
         let instance = instance.clone();
         let reply = queue.submit(kind, move |worker| work(worker, &instance));
         reply.await?.await.map_err(|_| PluginFault::Stopped)
@@ -214,12 +216,13 @@ impl WorkerPool {
 
     /// The instance's own worker, and the idle ones that may share a batch of this size.
     fn workers_for(&self, instance: &PluginInstance, messages: usize) -> Vec<usize> {
-        let own = self.worker_index(instance, None);
+        let is_slow = instance.is_slow();
+        let own = self.worker_index(instance, is_slow);
         let mut workers = vec![own];
         let parts = messages / MIN_MESSAGES_PER_PART;
-        if parts > 1 && own != self.isolation_worker() {
+        if parts > 1 && !instance.0.is_replay {
             // Start with the extra worker, where no other plugin is delayed.
-            let others = (0..self.isolation_worker()).rev().filter(|worker| *worker != own);
+            let others = self.workers(is_slow).rev().filter(|worker| *worker != own);
             workers.extend(others.filter(|worker| self.queues[*worker].is_idle()));
             workers.truncate(parts.min(self.max_copies(instance)));
         }
@@ -300,12 +303,15 @@ impl WorkerPool {
         batch_results: &mut [BatchResults<T>],
     ) -> Vec<Vec<PendingBatch<C>>> {
         let mut by_worker: Vec<Vec<PendingBatch<C>>> = self.all_queues().map(|_| Vec::new()).collect();
-        for pending in pending {
+        for pending in pending.into_iter().filter(|pending| !pending.instance.is_stopped_as_slow()) {
             let messages = pending.batch.messages().len();
             let fault = match admit(&self.caller.limits, &pending.instance, pending.batch.messages()) {
                 Admission::Fail(count, fault) if count == messages => fault,
                 _ => {
-                    by_worker[self.worker_index(&pending.instance, pending.worker)].push(pending);
+                    let workers = self.workers(pending.instance.is_slow());
+                    let chosen = pending.worker.filter(|worker| workers.contains(worker));
+                    let own = || self.worker_index(&pending.instance, workers.start > 0);
+                    by_worker[chosen.unwrap_or_else(own)].push(pending);
                     continue;
                 }
             };
@@ -315,8 +321,10 @@ impl WorkerPool {
         by_worker
     }
 
-    fn isolation_worker(&self) -> usize {
-        self.queues.len() - 1
+    /// The indexes of the workers for slow uses, or for the others.
+    fn workers(&self, is_slow: bool) -> Range<usize> {
+        let half = self.queues.len() / 2;
+        if is_slow { half..self.queues.len() } else { 0..half }
     }
 
     /// The workers' queues by index, and then that of the trial thread.
@@ -324,15 +332,12 @@ impl WorkerPool {
         self.queues.iter().chain([&self.trial_queue])
     }
 
-    fn worker_index(&self, instance: &PluginInstance, chosen: Option<usize>) -> usize {
+    fn worker_index(&self, instance: &PluginInstance, is_slow: bool) -> usize {
         if instance.0.is_replay {
             return self.queues.len();
         }
-        if instance.0.is_slow_to_configure || instance.has_exceeded_limits() {
-            return self.isolation_worker();
-        }
         // Use the upper half of the hash, since the worker's hash map uses the lower half.
-        chosen.unwrap_or((instance.0.hash >> 32) as usize % self.assignable_workers)
+        self.workers(is_slow).start + (instance.0.hash >> 32) as usize % self.assignable_workers
     }
 
     /// The fault of an instance that is quarantined or not loaded.

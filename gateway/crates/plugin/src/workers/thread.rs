@@ -199,8 +199,8 @@ impl Worker {
         batch_results
     }
 
-    /// Makes calls until `deadline`, but at least one. Stops early if the instance has to move to the isolation
-    /// worker.
+    /// Makes calls until `deadline`, but at least one. Stops early if the use has become slow or quick, and has to move
+    /// to another worker.
     fn run_batch<C: PluginCall>(
         &mut self,
         pending: &mut PendingBatch<C>,
@@ -209,7 +209,7 @@ impl Worker {
         let PendingBatch { instance, batch, remaining_bytes, failed_sources, .. } = pending;
         let stopwatch = CpuStopwatch::start_cached();
         let mut call_stopwatch = stopwatch;
-        let was_isolated = instance.has_exceeded_limits();
+        let was_slow = instance.is_slow();
         let stops_failed_sources = instance.2.stops_failed_sources && !instance.0.takes_batches;
         let mut live = self.cache.take(instance).or_else(|| {
             let mut spare = self.cache.take_spare(instance)?;
@@ -224,7 +224,7 @@ impl Worker {
             }
             if has_called {
                 let is_full = *remaining_bytes == 0;
-                if is_full || Instant::now() >= deadline || instance.has_exceeded_limits() != was_isolated {
+                if is_full || Instant::now() >= deadline || instance.is_slow() != was_slow {
                     break;
                 }
                 call_stopwatch = CpuStopwatch::start_cached();
@@ -232,6 +232,9 @@ impl Worker {
             has_called = true;
             let next = CallLimits::for_instance(instance).take_for_one_call(&rest, failed_sources);
             let mut results = self.caller.call_with_retry::<C>(instance, &mut live, &next, call_stopwatch, deadline);
+            let now = Instant::now();
+            let called = &next.messages()[..results.len().max(1)];
+            instance.record_pace(called, call_stopwatch.elapsed_at(now), now);
             if stops_failed_sources {
                 let failed = next.messages().iter().zip(&results).filter(|(_, result)| result.is_err());
                 failed_sources.extend(failed.map(|(message, _)| message.source().clone()));

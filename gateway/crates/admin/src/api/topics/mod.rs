@@ -36,13 +36,14 @@ pub(crate) use self::responses::render_with_consumers;
 pub use self::responses::{EffectiveSettings, Persistence, Topic, TopicConsumer, TopicFigures, TopicWithConsumers};
 use super::support::pagination::{page_body, paginate};
 use super::tenants::tenant_table;
+use crate::monitoring::plugin_uses::waits_for_slow_plugin;
 use crate::monitoring::status::{STATISTICS_READERS, sees_all_tenants};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// The path of the list of topics.
 pub const TOPICS_PATH: &str = "/tidegate/v1/topics";
 const TAG: &str = "Topics";
-/// A message for a processor is held until it is processed. Beyond this age, the processor counts as failing.
+/// A message for a processor or a slow plugin is held until it is processed. Beyond this age, that is a problem.
 const MAX_PROCESSING_MS: u64 = 5_000;
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
@@ -320,13 +321,16 @@ pub(crate) fn list_topics(app: &AdminState, tenant: &Tenant, name: &str) -> BTre
     topics
 }
 
-/// The statistics of one tenant's topics or of all, in which messages count as held only if a plugin is failing.
+/// The statistics of one tenant's topics or of all, in which messages count as held only if a plugin is failing or
+/// does not keep up.
 pub(crate) fn monitored_statistics(app: &AdminState, tenant: Option<&Tenant>) -> Vec<TopicStatistics> {
     let mut topics = app.topics.statistics(tenant);
     for TopicStatistics { key, held, .. } in &mut topics {
+        let is_waiting = waits_for_slow_plugin(app, &key.tenant, held);
         held.retain(|subscription, held| {
+            held.is_waiting = is_waiting;
             let has_processors = app.routes.get(&key.tenant, *subscription).is_some_and(|route| route.has_processors());
-            !has_processors || held.oldest_age_ms.is_some_and(|age_ms| age_ms >= MAX_PROCESSING_MS)
+            !(has_processors || is_waiting) || held.oldest_age_ms.is_some_and(|age_ms| age_ms >= MAX_PROCESSING_MS)
         });
     }
     topics

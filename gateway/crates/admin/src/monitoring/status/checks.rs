@@ -117,7 +117,7 @@ pub(super) fn collect_status(
     let (running, mut replay_problems) = check_replays(app, tenant_filter, &endpoints.outputs, &names);
     replay_problems.extend(check_refills(app, topic_stats, &names));
     sections.push(StatusSection::new(Component::Replays, (running, replay_problems)));
-    sections.push(StatusSection::new(Component::Plugins, check_plugins(app, tenant_filter, &names)));
+    sections.push(StatusSection::new(Component::Plugins, check_plugins(app, tenant_filter, topic_stats, &names)));
     let omitted_sites = app.influx.omitted_sites(own_tenant);
     sections.push(StatusSection::new(Component::Values, check_omitted_sites(&omitted_sites, principal)));
     if let Some(SharedChecks { usage }) = shared {

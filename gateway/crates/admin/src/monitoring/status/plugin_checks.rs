@@ -1,4 +1,4 @@
-//! Names the uses of plugins that are in quarantine, exceed their limits, or fail without a trace in a queue.
+//! Names the uses of plugins that are in quarantine, exceed their limits, do not keep up, or fail without a trace in a queue.
 //!
 //! The problems omit the text of a fault, which may quote a message.
 
@@ -7,10 +7,12 @@ use std::time::Instant;
 use tidegate_base::message::Tenant;
 use tidegate_base::problems::{Condition, ItemKind, Subject};
 use tidegate_base::time::timestamps;
+use tidegate_engine::backlog::TopicStatistics;
 use tidegate_engine::subscription_extension::OnFault;
 use tidegate_plugin::{PluginUse, RecentFaults};
 
 use super::display_names::DisplayNames;
+use super::pluralize;
 use super::section::StatusProblem;
 use crate::AdminState;
 use crate::monitoring::plugin_uses::describe;
@@ -21,11 +23,16 @@ const MAX_PROBLEMS_PER_TENANT: usize = 20;
 pub(super) fn check_plugins(
     app: &AdminState,
     tenant: Option<&Tenant>,
+    topics: &[TopicStatistics],
     names: &DisplayNames<'_>,
 ) -> (String, Vec<StatusProblem>) {
     let uses = app.plugins.uses(tenant);
-    let mut findings: Vec<_> =
-        uses.iter().filter_map(|plugin_use| Some((plugin_use, find_problem(app, plugin_use)?))).collect();
+    let mut findings: Vec<_> = uses
+        .iter()
+        .filter_map(|plugin_use| {
+            Some((plugin_use, find_problem(app, plugin_use).or_else(|| find_delay(plugin_use, topics))?))
+        })
+        .collect();
     findings.sort_by_key(|(plugin_use, _)| {
         (plugin_use.tenant().to_string(), plugin_use.item().clone(), plugin_use.plugin().name.clone())
     });
@@ -65,4 +72,18 @@ fn find_problem(app: &AdminState, plugin_use: &PluginUse) -> Option<(Condition, 
         }
     };
     Some((Condition::Faulty, text))
+}
+
+/// The problem of a slow use whose messages have been waiting for long.
+fn find_delay(plugin_use: &PluginUse, topics: &[TopicStatistics]) -> Option<(Condition, String)> {
+    let subscription = plugin_use.item().route_id().filter(|_| plugin_use.is_slow())?;
+    let held = topics.iter().find_map(|topic| topic.held.get(&subscription)).filter(|held| held.is_waiting)?;
+    let usage = plugin_use.usage();
+    let text = format!(
+        "takes {:.1} ms for a message, and is behind by {} and {}",
+        usage.cpu_time.as_secs_f64() * 1000.0 / usage.messages.max(1) as f64,
+        pluralize(usize::try_from(held.messages).unwrap_or(usize::MAX), "message"),
+        timestamps::format_duration(held.oldest_age_ms? / 1000)
+    );
+    Some((Condition::Behind, text))
 }

@@ -15,7 +15,7 @@ pub(super) fn remedy(section: Component, subject: Option<&Subject>, condition: C
 }
 
 fn specific_remedy(component: Component, condition: Condition) -> Option<&'static str> {
-    use Component::{Consumers, Disk, Endpoints, Gateway, Inputs, Mqtt, Queues, Sites, Topics};
+    use Component::{Consumers, Disk, Endpoints, Gateway, Inputs, Mqtt, Plugins, Queues, Sites, Topics};
 
     Some(match (component, condition) {
         (Gateway, Condition::Clock) => "Set the machine's clock, or let it reach a time server.",
@@ -36,6 +36,7 @@ fn specific_remedy(component: Component, condition: Condition) -> Option<&'stati
         (Inputs, Condition::Behind) => "Find the device that sends too much, or make the decoder faster.",
         (Inputs, Condition::Failing) => "Check the input's source or equipment, and the disk.",
         (Inputs, Condition::Silent) => "Start the hub, such as Zigbee2MQTT, and check its connection to the broker.",
+        (Plugins, Condition::Behind) => "Make the plugin faster, or select fewer messages for it.",
         (Topics, Condition::Behind) => "Start a consumer, or delete the subscription if nobody needs it.",
         (Topics, Condition::Filling) => "Start the consumer that is behind, remove it, or raise the quota.",
         (Topics, Condition::Held) => "Correct the subscription's plugin in the workbench, which releases the messages.",

@@ -39,6 +39,8 @@ fn is_filling(topic: &TopicStatistics) -> bool {
 pub(crate) fn topic_state(topic: &TopicStatistics) -> Option<Condition> {
     if is_filling(topic) {
         Some(Condition::Filling)
+    } else if topic.held.values().any(|held| held.is_waiting) {
+        Some(Condition::Behind)
     } else if topic.held.values().any(|held| held.messages > 0) {
         Some(Condition::Held)
     } else {
@@ -108,7 +110,8 @@ pub(super) fn check_topics<'a>(
             }
             problems.push((Reverse(0), Condition::Behind, description, &topic.key));
         }
-        let held: u64 = topic.held.values().map(|held| held.messages).sum();
+        // Messages that wait for a slow plugin are a problem of that plugin.
+        let held: u64 = topic.held.values().filter(|held| !held.is_waiting).map(|held| held.messages).sum();
         if held > 0 {
             let is_all_set_aside = topic.held.values().all(|held| held.set_aside == held.messages);
             let cause = if is_all_set_aside {

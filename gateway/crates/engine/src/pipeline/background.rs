@@ -1,0 +1,144 @@
+//! Evaluates the messages of slow plugins outside the tenant's batches, so that they delay only their own topic.
+//!
+//! The sandbox stops calling a use in a batch once it turns out [slow](tidegate_plugin::PluginInstance::is_slow). The
+//! rest of its messages are held, and so are all new ones for its topic. *Steps* then release them, each in a task of
+//! its own. The plugins of a topic share keys and the order of each source, so a topic has one step at a time, and no
+//! batch evaluates its messages until none waits.
+//!
+//! The tenant's task chooses the messages of each step, and applies its outcome. It thus remains the only one that
+//! decides about the order of messages, timers and changes.
+
+use std::panic::resume_unwind;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidegate_base::fast_hash::FastHashMap;
+use tidegate_base::process::fault_points;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::MAX_BATCH_MESSAGES;
+use super::release_batch::ReleasedQueues;
+use super::waiting_in_memory::MemoryQueue;
+use crate::backlog::TopicKey;
+use crate::writer::WriteError;
+
+/// Steps are sized to take about this long. A step's results wait for its end, and so does a change of its plugins.
+const STEP_TIME: Duration = Duration::from_millis(200);
+/// A step has at most this many times the messages of the previous one.
+const MAX_GROWTH: usize = 4;
+
+/// A tenant's topics whose messages wait for slow plugins, and the running steps.
+#[derive(Default)]
+pub(super) struct Background {
+    pub(super) topics: FastHashMap<Arc<TopicKey>, SlowTopic>,
+    steps: JoinSet<FinishedStep>,
+}
+
+pub(super) struct SlowTopic {
+    is_busy: bool,
+    /// Set if timers were due during the running step. They are the next step, so that messages cannot starve them.
+    pub(super) has_due_timers: bool,
+    /// The number of messages for the next step.
+    pub(super) step_size: usize,
+    /// The waiting messages, if the topic is non-persistent.
+    pub(super) in_memory: MemoryQueue,
+}
+
+impl Default for SlowTopic {
+    fn default() -> Self {
+        Self { is_busy: false, has_due_timers: false, step_size: 1, in_memory: MemoryQueue::default() }
+    }
+}
+
+/// What a step has done to queues of held messages, if it has worked on any.
+pub(super) type StepOutcome = Option<Result<ReleasedQueues, WriteError>>;
+
+pub(super) struct FinishedStep {
+    pub(super) topic: Arc<TopicKey>,
+    pub(super) outcome: StepOutcome,
+    pub(super) has_due_timers: bool,
+    messages: usize,
+    elapsed: Duration,
+}
+
+impl Background {
+    /// Whether the topic's new messages must wait behind earlier ones.
+    pub(super) fn has_topic(&self, topic: &TopicKey) -> bool {
+        !self.topics.is_empty() && self.topics.contains_key(topic)
+    }
+
+    /// Whether a step of the topic is running.
+    pub(super) fn is_busy(&self, topic: &TopicKey) -> bool {
+        self.topics.get(topic).is_some_and(|topic| topic.is_busy)
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.steps.is_empty()
+    }
+
+    pub(super) fn add_topic(&mut self, topic: &Arc<TopicKey>) -> &mut SlowTopic {
+        self.topics.entry(topic.clone()).or_default()
+    }
+
+    /// Starts a step of this many messages. The topic must not be busy.
+    pub(super) fn start(
+        &mut self,
+        topic: Arc<TopicKey>,
+        messages: usize,
+        step: impl Future<Output = StepOutcome> + Send + 'static,
+    ) {
+        self.add_topic(&topic).is_busy = true;
+        self.steps.spawn(async move {
+            fault_points::async_point("slow-step").await;
+            let started = Instant::now();
+            let outcome = step.await;
+            FinishedStep { topic, outcome, has_due_timers: false, messages, elapsed: started.elapsed() }
+        });
+    }
+
+    /// Waits for the end of a step. Returns `None` at once if none is running.
+    pub(super) async fn finish_next(&mut self) -> Option<FinishedStep> {
+        let mut step = match self.steps.join_next().await? {
+            Ok(step) => step,
+            // The tenant's task is supervised. A step is only cancelled when the runtime ends.
+            Err(error) => resume_unwind(error.try_into_panic().ok()?),
+        };
+        let topic = self.add_topic(&step.topic);
+        topic.is_busy = false;
+        step.has_due_timers = std::mem::take(&mut topic.has_due_timers);
+        if step.messages > 0 {
+            topic.step_size = next_step_size(step.messages, step.elapsed);
+        }
+        Some(step)
+    }
+
+    /// Returns the topics for which nothing waits to the tenant's batches.
+    pub(super) fn remove_finished_topics(&mut self, has_held_messages: impl Fn(&TopicKey) -> bool) {
+        self.topics.retain(|key, topic| topic.is_busy || !topic.in_memory.is_empty() || has_held_messages(key));
+    }
+}
+
+fn next_step_size(messages: usize, elapsed: Duration) -> usize {
+    let fitting = STEP_TIME.as_micros() * messages as u128 / elapsed.as_micros().max(1);
+    let limit = MAX_BATCH_MESSAGES.min(MAX_GROWTH * messages);
+    // On a slow disk, a small step takes its time for the commit. A larger one then costs hardly more.
+    usize::try_from(fitting + 1).map_or(limit, |size| size.min(limit))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steps_settle_at_their_time() {
+        let settled = |message_ms: u64, commit_ms: u64| {
+            let elapsed = |size| Duration::from_millis(commit_ms + message_ms * size as u64);
+            (0..20).fold(1, |size, _| next_step_size(size, elapsed(size)))
+        };
+        assert_eq!(settled(13, 0), 16);
+        assert_eq!(settled(13, 30), 14);
+        assert_eq!(settled(300, 30), 1);
+        assert_eq!(settled(0, 30), MAX_BATCH_MESSAGES);
+    }
+}
