@@ -25,6 +25,7 @@ mod replacement;
 mod restarts;
 mod safety_checks;
 mod scenes;
+mod slow_rules;
 mod trials;
 pub(crate) mod units;
 mod withdrawn_commands;

@@ -552,7 +552,7 @@ const RULES_AND_COMMANDS: &[Metric] = &[
         Counter "tidegate_rule_faults_total", labels: [reason], unit: "faults",
         help: "Times that a rule failed, or dropped or postponed something. `reason` is `expression`, `plugin`, \
                `action`, `late_reading`, `missed_time`, `rate_limit`, `timer_limit`, `instance_limit`, \
-               `chain_limit` or `store_full`.",
+               `chain_limit`, `too_slow` or `store_full`.",
         alert: "Any increase: `tidegate status` names the rule.",
     },
     metric! {

@@ -38,7 +38,7 @@ const OUTPUT_OUTCOMES: [&str; 6] = ["delivered", "refused", "unavailable", "time
 const LOST_RESPONSE_REASONS: [&str; 2] = ["no_room", "slow"];
 const INVALID_RECORD_REASONS: [&str; 5] = ["key", "data", "anonymous", "foreign", "topic"];
 const CONNECTION_LIMITS: [&str; 4] = ["connections", "packet_memory", "buffer_memory", "stalled_packet"];
-const RULE_FAULT_REASONS: [&str; 10] = [
+const RULE_FAULT_REASONS: [&str; 11] = [
     "expression",
     "plugin",
     "action",
@@ -48,6 +48,7 @@ const RULE_FAULT_REASONS: [&str; 10] = [
     "timer_limit",
     "instance_limit",
     "chain_limit",
+    "too_slow",
     "store_full",
 ];
 const COMMAND_RESULTS: [&str; 8] =

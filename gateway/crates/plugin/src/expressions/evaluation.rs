@@ -8,7 +8,7 @@ use super::cells;
 use crate::sandbox::cpu_time::CpuStopwatch;
 use crate::sandbox::guest::LiveInstance;
 use crate::workers::thread::Worker;
-use crate::{DeviceValue, PluginFault, PluginInstance, PluginLimits};
+use crate::{DeviceValue, PluginFault, PluginInstance, PluginLimits, RuleMode};
 
 /// The size of a call. It must fit in the time limit even if each expression has to be compiled first.
 #[derive(Clone, Copy)]
@@ -23,6 +23,12 @@ const INTERPRETED_CALL: CallSize = CallSize { expressions: 2, rows: 32 };
 const SINGLE_ROW: CallSize = CallSize { expressions: 1, rows: 1 };
 /// A row is slow if this many like it would exceed the time limit.
 const SLOW_ROWS_PER_CALL: u32 = 32;
+/// A shared call is suspicious if it takes more than this part of the time limit, and if the following number of its rows
+/// would exceed the limit.
+const SUSPICIOUS_CALL_DIVISOR: u32 = 8;
+const SUSPICIOUS_ROWS_PER_CALL: u32 = 256;
+/// The expressions of a suspicious call run alone for this many rows, so that their meters show which of them is slow.
+const PROBATION_ROWS: u32 = 64;
 
 type RowResults = Vec<Result<DeviceValue, PluginFault>>;
 /// The rows of a call.
@@ -30,6 +36,7 @@ type Selection<'a> = Vec<(&'a RowGroup, Range<usize>)>;
 
 /// A batch that is being evaluated, group after group.
 pub(super) struct Evaluation {
+    mode: RuleMode,
     groups: Vec<RowGroup>,
     /// The current group, and its first row without a result.
     group: usize,
@@ -40,19 +47,26 @@ pub(super) struct Evaluation {
 }
 
 impl Evaluation {
-    pub(super) fn new(batch: ExpressionBatch) -> Self {
+    pub(super) fn new(batch: ExpressionBatch, mode: RuleMode) -> Self {
         let results = vec![Err(PluginFault::Stopped); batch.len()];
-        Self { groups: batch.groups, group: 0, row: 0, suspect_rows: 0, results }
+        Self { mode, groups: batch.groups, group: 0, row: 0, suspect_rows: 0, results }
     }
 
     pub(super) fn into_results(self) -> RowResults {
         self.results
     }
 
-    /// Fails the next rows as long as their expressions are suspended. Returns whether any rows are left.
-    pub(super) fn skip_suspended(&mut self) -> bool {
+    /// Whether the next row belongs on the threads for slow uses.
+    pub(super) fn is_next_slow(&self) -> bool {
+        self.mode == RuleMode::Live && self.groups[self.group].expression.is_slow()
+    }
+
+    /// Fails the next rows as long as their expressions are suspended, or are slow and have had a row. Returns whether
+    /// any rows are left.
+    pub(super) fn skip_blocked(&mut self) -> bool {
         while let Some(group) = self.groups.get(self.group) {
-            let Some(fault) = group.expression.suspension_cause() else { return true };
+            let postponement = || (self.row > 0 && self.is_next_slow()).then_some(PluginFault::Stopped);
+            let Some(fault) = group.expression.suspension_cause().or_else(postponement) else { return true };
             self.fail_group(&fault);
         }
         false
@@ -66,11 +80,11 @@ impl Evaluation {
         }
     }
 
-    /// Makes calls for about as long as one call may take, but at least one.
-    pub(super) fn run_time_slice(&mut self, worker: &mut Worker, instance: &PluginInstance) {
+    /// Makes calls for about as long as one call may take, or until the next row belongs on another thread.
+    pub(super) fn run_time_slice(&mut self, worker: &mut Worker, instance: &PluginInstance, is_slow: bool) {
         let started = Instant::now();
         let full_size = if instance.plugin().0.is_interpreted() { INTERPRETED_CALL } else { FULL_CALL };
-        while self.skip_suspended() {
+        while self.skip_blocked() && self.is_next_slow() == is_slow {
             match worker.take_or_instantiate(instance) {
                 Ok(mut live) => {
                     if self.call_next(&mut live, full_size, &worker.caller.limits) {
@@ -94,13 +108,12 @@ impl Evaluation {
         let stopwatch = CpuStopwatch::start_cached();
         match call(live, &selection, limits.call_timeout()) {
             Ok(results) => {
-                if is_alone {
-                    first.set_runs_alone(stopwatch.elapsed() > limits.call_timeout() / SLOW_ROWS_PER_CALL);
-                }
+                record_cost(&selection, stopwatch, limits.call_timeout());
                 results.into_iter().for_each(|result| self.finish_row(result));
                 return true;
             }
             Err(fault) if is_alone => {
+                first.pace().mark_slow(Instant::now());
                 first.suspend(&fault, limits);
                 self.fail_group(&fault);
             }
@@ -148,6 +161,21 @@ impl Evaluation {
 
 fn row_count(selection: &Selection<'_>) -> usize {
     selection.iter().map(|(_, rows)| rows.len()).sum()
+}
+
+/// Charges a call to its expression. If it has several, a high cost makes all of them suspects.
+fn record_cost(selection: &Selection<'_>, stopwatch: CpuStopwatch, timeout: Duration) {
+    let now = Instant::now();
+    let cpu_time = stopwatch.stop(now);
+    let rows = row_count(selection);
+    let row_time = cpu_time / rows as u32;
+    if let [(RowGroup { expression, .. }, _)] = selection[..] {
+        expression.pace().record(cpu_time, rows, now);
+        let is_slow_row = row_time > timeout / SLOW_ROWS_PER_CALL;
+        expression.set_solo_rows(expression.solo_rows().saturating_sub(1).max(is_slow_row.into()));
+    } else if cpu_time > timeout / SUSPICIOUS_CALL_DIVISOR && row_time > timeout / SUSPICIOUS_ROWS_PER_CALL {
+        selection.iter().for_each(|(group, _)| group.expression.set_solo_rows(PROBATION_ROWS));
+    }
 }
 
 /// After an error, the instance is unusable.

@@ -1,15 +1,16 @@
 //! An expression, and what its earlier evaluations have shown.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use crate::workers::pace::Pace;
 use crate::{PluginFault, PluginLimits};
 
-/// A JavaScript expression over named values. Clones share a suspension, so a rule must keep its expressions, and a
+/// A JavaScript expression over named values. Clones share a suspension and a meter, so a rule must keep its expressions, and a
 /// trial must create its own.
 #[derive(Clone, Debug)]
 pub struct Expression(Arc<ExpressionInner>);
@@ -20,7 +21,9 @@ struct ExpressionInner {
     /// The names, separated by commas.
     parameters: Box<str>,
     parameter_count: usize,
-    runs_alone: AtomicBool,
+    /// How many of the next rows must not share a call.
+    solo_rows: AtomicU32,
+    pace: Pace,
     suspension: Mutex<Option<Suspension>>,
 }
 
@@ -40,7 +43,8 @@ impl Expression {
             source: source.into(),
             parameters: names.join(",").into(),
             parameter_count: names.len(),
-            runs_alone: AtomicBool::new(false),
+            solo_rows: AtomicU32::new(0),
+            pace: Pace::default(),
             suspension: Mutex::default(),
         }))
     }
@@ -49,6 +53,16 @@ impl Expression {
     #[must_use]
     pub fn source(&self) -> &str {
         &self.0.source
+    }
+
+    /// Whether others would notice if they had to wait for it. A suspended expression fails at once.
+    #[must_use]
+    pub fn is_slow(&self) -> bool {
+        self.0.pace.is_slow() && self.suspension_cause().is_none()
+    }
+
+    pub(super) fn pace(&self) -> &Pace {
+        &self.0.pace
     }
 
     pub(super) fn parameters(&self) -> &str {
@@ -64,19 +78,23 @@ impl Expression {
         Arc::as_ptr(&self.0).addr()
     }
 
-    /// Whether the last row was slow or has failed, so that the next one must not share a call.
+    /// Whether the next row must not share a call, because the expression is slow or is suspected of it.
     pub(super) fn runs_alone(&self) -> bool {
-        self.0.runs_alone.load(Relaxed)
+        self.solo_rows() > 0 || self.0.pace.is_slow()
     }
 
-    pub(super) fn set_runs_alone(&self, runs_alone: bool) {
-        self.0.runs_alone.store(runs_alone, Relaxed);
+    pub(super) fn solo_rows(&self) -> u32 {
+        self.0.solo_rows.load(Relaxed)
+    }
+
+    pub(super) fn set_solo_rows(&self, rows: u32) {
+        self.0.solo_rows.store(rows, Relaxed);
     }
 
     pub(super) fn suspend(&self, cause: &PluginFault, limits: &PluginLimits) {
         let duration = Duration::from_secs(limits.quarantine_seconds);
         *self.0.suspension.lock() = Some(Suspension { since: Instant::now(), duration, cause: cause.clone() });
-        self.set_runs_alone(true);
+        self.set_solo_rows(1);
     }
 
     /// The fault for which the expression is currently suspended.

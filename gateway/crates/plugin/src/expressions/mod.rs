@@ -1,8 +1,9 @@
 //! Checks and evaluates the JavaScript expressions of rules.
 //!
 //! All expressions of a tenant share one instance of the script runner, because an instance takes more than a megabyte.
-//! Trials and checks use a second one, on the trial thread. Expressions are pure, and the runner compiles them on first
-//! use, so an instance can be replaced at any time and a call can be repeated.
+//! Trials and checks use a second one, on the trial thread, and slow expressions a third, on the threads for slow uses.
+//! Expressions are pure, and the runner compiles them on first use, so an instance can be replaced at any time and a call
+//! can be repeated.
 //!
 //! An exception affects only its row. The time and memory limits end the whole call, so its rows are repeated one by
 //! one to find the expression that is at fault. That expression is suspended for `plugins.quarantine_seconds`. The
@@ -18,8 +19,11 @@ use tidegate_base::message::Tenant;
 pub use self::batch::ExpressionBatch;
 use self::evaluation::Evaluation;
 pub use self::expression::Expression;
-use super::workers::thread::Worker;
+use super::workers::thread::{JobKind, Worker};
 use super::{DeviceValue, PluginError, PluginFault, PluginInstance, Plugins, RuleMode};
+
+/// The runner ignores its settings. These only give the slow expressions an instance of their own.
+const SLOW_INSTANCE_SETTINGS: &str = "slow";
 
 impl Plugins {
     /// Checks the syntax and the names of each expression without running it. An error is meant for the rule's author,
@@ -38,7 +42,7 @@ impl Plugins {
         tenant: &Tenant,
         expression: Expression,
     ) -> Result<Result<(), String>, PluginFault> {
-        let instance = self.expression_instance(tenant).await?;
+        let instance = self.expression_instance(tenant, false).await?;
         let work = move |worker: &mut Worker, instance: &PluginInstance| {
             let mut live = worker.take_or_instantiate(instance)?;
             let checked = live.call_expressions(worker.caller.limits.configure_timeout(), |runner, store| {
@@ -52,6 +56,9 @@ impl Plugins {
 
     /// Returns a result for each row, in the order in which they were added. An exception is
     /// [`PluginFault::Refused`], and so is a result that is not on/off, a finite number or a text.
+    ///
+    /// In the live mode, an expression that [is slow](Expression::is_slow) gets only its first row evaluated, and one that
+    /// becomes slow gets no further row. The other rows are [`PluginFault::Stopped`].
     pub async fn evaluate_expressions(
         &self,
         tenant: &Tenant,
@@ -59,7 +66,7 @@ impl Plugins {
         batch: ExpressionBatch,
     ) -> Vec<Result<DeviceValue, PluginFault>> {
         let rows = batch.len();
-        match self.run_evaluation(tenant, mode, Evaluation::new(batch)).await {
+        match self.run_evaluation(tenant, mode, Evaluation::new(batch, mode)).await {
             Ok(evaluation) => evaluation.into_results(),
             Err(fault) => vec![Err(fault); rows],
         }
@@ -73,8 +80,9 @@ impl Plugins {
         mut evaluation: Evaluation,
     ) -> Result<Evaluation, PluginFault> {
         let pool = &self.0.pool;
-        while evaluation.skip_suspended() {
-            let instance = match self.expression_instance(tenant).await {
+        while evaluation.skip_blocked() {
+            let is_slow = evaluation.is_next_slow();
+            let instance = match self.expression_instance(tenant, is_slow).await {
                 Ok(instance) => instance,
                 Err(PluginFault::Stopped) => return Err(PluginFault::Stopped),
                 Err(fault) => {
@@ -84,20 +92,21 @@ impl Plugins {
                 }
             };
             let work = move |worker: &mut Worker, instance: &PluginInstance| {
-                evaluation.run_time_slice(worker, instance);
+                evaluation.run_time_slice(worker, instance, is_slow);
                 evaluation
             };
             evaluation = match mode {
-                RuleMode::Live => pool.run_on_own_worker(&instance, work).await?,
+                RuleMode::Live => pool.run_on_worker(&instance, is_slow, JobKind::Ordinary, work).await?,
                 RuleMode::Trial => pool.run_on_trial_thread(&instance, work).await?,
             };
         }
         Ok(evaluation)
     }
 
-    async fn expression_instance(&self, tenant: &Tenant) -> Result<PluginInstance, PluginFault> {
+    async fn expression_instance(&self, tenant: &Tenant, is_slow: bool) -> Result<PluginInstance, PluginFault> {
+        let settings = if is_slow { SLOW_INSTANCE_SETTINGS } else { "" };
         let runner = self.0.loader.expression_runner().await;
-        runner.and_then(|runner| self.unvalidated_instance(tenant, runner, "")).map_err(|error| match error {
+        runner.and_then(|runner| self.unvalidated_instance(tenant, runner, settings)).map_err(|error| match error {
             PluginError::Fault { fault, .. } => fault,
             error => PluginFault::Unavailable(error.to_string().into()),
         })

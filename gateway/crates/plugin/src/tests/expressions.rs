@@ -84,8 +84,22 @@ async fn a_suspension_ends_by_itself() {
 #[tokio::test]
 async fn rows_that_exceed_the_time_limit_only_together_all_succeed() {
     let plugins = start(&PluginLimits::default());
-    let results = evaluate(&plugins, &[(&over_t(EXPONENTIAL), 10.0); 500]).await;
+    let results = evaluate_in(&plugins, "t1", RuleMode::Trial, &[(&over_t(EXPONENTIAL), 10.0); 500]).await;
     assert_eq!(results, vec![Ok(Number(0.0)); 500]);
+}
+
+#[tokio::test]
+async fn a_slow_expression_is_found_among_others_and_then_gets_one_row_at_a_time() {
+    // With this limit, no call fails.
+    let plugins = start(&PluginLimits { call_ms: 400, ..PluginLimits::default() });
+    let [quick, slow] = ["t + 1", EXPONENTIAL].map(over_t);
+    let rows = [[(&slow, 14.0), (&quick, 1.0)]; 40].concat();
+    evaluate(&plugins, &rows).await;
+    let results = evaluate(&plugins, &rows).await;
+    assert!(slow.is_slow() && !quick.is_slow());
+    assert!(results.iter().skip(1).step_by(2).all(|result| *result == Ok(Number(2.0))));
+    assert_eq!(results[0], Ok(Number(0.0)));
+    assert_eq!(results[78], Err(PluginFault::Stopped));
 }
 
 #[tokio::test]

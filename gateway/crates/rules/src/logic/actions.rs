@@ -36,7 +36,7 @@ impl InstanceStep<'_> {
                     effect,
                     branch: action.branch,
                     action: Some(index),
-                    decided_ms: self.now_ms,
+                    decided_ms: self.environment.now_ms,
                     ends_sequence: action.ends_sequence,
                     run_addresses: Vec::new(),
                 }),
@@ -146,7 +146,7 @@ impl InstanceStep<'_> {
         }
         actions.retain(DelayedAction::is_safe);
         for action in &mut actions {
-            action.after_ms = action.after_ms.max(self.instance.rate_window_end_ms - self.now_ms);
+            action.after_ms = action.after_ms.max(self.instance.rate_window_end_ms - self.environment.now_ms);
         }
         let effects = self.dispatch(branch, actions);
         if !effects.is_empty() {
@@ -229,11 +229,13 @@ impl InstanceStep<'_> {
         } else {
             Lifetime::Orphan
         };
-        let desired = DesiredValue::new(effect.clone(), self.key.clone(), *branch, lifetime, self.due_ms);
+        let now_ms = self.environment.now_ms;
+        let lag_ms = now_ms - self.now_ms;
+        let desired = DesiredValue::new(effect.clone(), self.key.clone(), *branch, lifetime, self.due_ms + lag_ms);
         let is_stored = self.environment.is_stored();
         let may_need_off =
             lifetime == Lifetime::State || is_stateless_with_off_action(self.rule, effect, &self.instance.name);
-        let admission = self.environment.reconciler.request(desired, is_stored, may_need_off, self.now_ms);
+        let admission = self.environment.reconciler.request(desired, is_stored, may_need_off, now_ms);
         if admission == Admission::Untracked {
             let text = "will not repeat a safe publication, because too many others are undelivered";
             self.record_incident("action", text.to_owned());

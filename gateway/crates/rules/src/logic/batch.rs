@@ -19,7 +19,7 @@ use super::instance::next_multiple;
 use super::state::InstanceState;
 use super::step::Environment;
 use super::totals::DailyTotal;
-use super::triggers::Stimulus;
+use super::triggers::{Reach, Stimulus};
 use super::values::{LatestValues, MINUTE_MS};
 use crate::spec::{Name, Trigger, ValueRef, convert};
 
@@ -29,6 +29,8 @@ const MAX_CHAIN_LENGTH: usize = 16;
 const MAX_CHAINED_VALUES: usize = 50_000;
 /// A condition on the time of day is evaluated each minute. This limits the minutes prefetched between two readings.
 const MAX_PREFETCHED_MINUTES: usize = 60;
+/// A rule that is no longer slow catches up by this many calls in each batch, and by two more for each input.
+const MIN_CATCH_UP_CALLS: usize = 16;
 /// A command that is later than this is dropped if a later one for its target is due too.
 const MISSED_AFTER_MS: i64 = MINUTE_MS;
 
@@ -50,6 +52,7 @@ impl RuleEngine {
             remaining = rest;
         }
         batch.run_timers(until_ms, true).await;
+        batch.run_waiting(until_ms, MIN_CATCH_UP_CALLS + 2 * inputs.len()).await;
         let mut outcome = std::mem::take(&mut self.environment.outcome);
         drop_superseded_commands(&mut outcome.firings);
         outcome
@@ -203,6 +206,9 @@ impl<E: Evaluator> EventBatch<'_, E> {
         let environment = &self.engine.environment;
         let running = &self.engine.rules[rule];
         let rule = &running.rule;
+        if self.engine.waiting.has_rule(&rule.name) || self.evaluator.is_slow(rule) {
+            return;
+        }
         let report = &*report.in_units_of(rule);
         let mut prefetch_instance = |name: &Name| {
             if rule.expressions().is_empty() || self.cache.is_full() {
@@ -260,7 +266,7 @@ impl<E: Evaluator> EventBatch<'_, E> {
             Event::Quality(report) => {
                 for key in self.engine.instances_for_quality(report) {
                     if let Some(stimulus) = self.engine.step(&key, &[], |step| step.observe_quality(report)).flatten() {
-                        self.evaluate(&key, stimulus).await;
+                        self.evaluate(&key, stimulus, 0).await;
                     }
                 }
             }
@@ -278,6 +284,10 @@ impl<E: Evaluator> EventBatch<'_, E> {
             Event::Run { rule, devices } => self.run_by_hand(rule, devices).await,
             Event::TargetsClosing(targets) => self.engine.secure_targets(targets),
             Event::TargetsReopened => self.restore_secured().await,
+            Event::SlowCallFinished(result) => {
+                let chain_length = self.engine.apply_slow_result(result);
+                self.follow_firings(chain_length, &mut chained);
+            }
             Event::AlarmCleared(alarm) => self.engine.plan_alarm_return(alarm),
             Event::Acknowledged { rule, instance } => {
                 let key = InstanceKey { rule: rule.clone(), instance: instance.clone() };
@@ -301,7 +311,7 @@ impl<E: Evaluator> EventBatch<'_, E> {
             let limit_ms = resend_ms.unwrap_or(until_ms);
             if let Some((time_ms, _, key)) = engine.timers.first().filter(|timer| timer.0 <= limit_ms).cloned() {
                 engine.advance_time(time_ms);
-                self.evaluate(&key, Stimulus::Timer).await;
+                self.evaluate(&key, Stimulus::Timer, 0).await;
             } else if let Some(time_ms) = resend_ms {
                 engine.advance_time(time_ms);
                 let is_stored = engine.environment.is_stored();
@@ -314,36 +324,68 @@ impl<E: Evaluator> EventBatch<'_, E> {
         }
     }
 
+    /// Continues the waiting steps, until each rule that has some waits for a call. Makes up to `max_calls` calls itself,
+    /// for rules that are no longer slow.
+    async fn run_waiting(&mut self, until_ms: i64, mut max_calls: usize) {
+        while let Some(rule) = self.engine.waiting.next_idle_rule() {
+            self.engine.advance_time(until_ms);
+            let chain_length = self.engine.waiting_chain_length(&rule);
+            if let Some(call) = self.engine.continue_waiting(&rule) {
+                if max_calls > 0
+                    && !self.evaluator.is_slow(&call.rule)
+                    && let Some(result) = call.run(self.evaluator).await
+                {
+                    max_calls -= 1;
+                    self.engine.apply_slow_result(&result);
+                } else {
+                    self.engine.environment.outcome.slow_calls.push(call);
+                }
+            }
+            let mut chained = VecDeque::new();
+            self.follow_firings(chain_length, &mut chained);
+            self.run_chain(chained).await;
+            self.run_timers(until_ms, true).await;
+        }
+    }
+
     async fn deliver(&mut self, report: &Report, chain_length: usize, chained: &mut VecDeque<ChainedValue>) {
         for (rule, is_wildcard) in report.find_rules(&self.engine.index) {
             let report = &*self.engine.convert_for(&rule, report);
             for key in self.engine.instances_for(&rule, is_wildcard, report) {
                 self.engine.save_first_units(&key);
                 if let Some(stimulus) = self.engine.step(&key, &[], |step| step.observe(report)).flatten() {
-                    self.evaluate(&key, stimulus).await;
+                    self.evaluate(&key, stimulus, chain_length).await;
                     self.follow_firings(chain_length, chained);
                 }
             }
         }
     }
 
-    async fn evaluate(&mut self, key: &InstanceKey, stimulus: Stimulus) {
+    async fn evaluate(&mut self, key: &InstanceKey, stimulus: Stimulus, chain_length: usize) {
         let engine = &mut *self.engine;
         let running = &engine.rules[&key.rule];
+        if engine.waiting.has_rule(&key.rule) || self.evaluator.is_slow(&running.rule) {
+            return engine.postpone(key, stimulus, chain_length);
+        }
         let instance = &running.instances[&key.instance];
         let Environment { calendar, now_ms, .. } = &engine.environment;
         let mut row = engine.environment.row(&running.rule, instance);
         let has_last_readings =
             instance.values.fill_with_last_readings(&mut row, &running.rule, &instance.state.totals, calendar, *now_ms);
         let results = self.cache.get(&running.rule, &row, self.evaluator).await;
-        engine.environment.outcome.is_interrupted |= results.contains(&Err(PluginFault::Stopped));
+        if results.contains(&Err(PluginFault::Stopped)) {
+            if self.evaluator.is_slow(&running.rule) {
+                return engine.postpone(key, stimulus, chain_length);
+            }
+            engine.environment.outcome.is_interrupted = true;
+        }
         let (results, last_results) = if has_last_readings { (&[][..], results) } else { (results, &[][..]) };
         while let Some(situation) = engine.step(key, results, |step| step.advance(stimulus, last_results)).flatten() {
             let was_timer = matches!(situation.trigger, RuleTrigger::Timer);
             let is_last = matches!(situation.trigger, RuleTrigger::Values(_));
             let decision = self.evaluator.decide(situation).await;
             engine.environment.outcome.is_interrupted |= matches!(decision, Err(PluginFault::Stopped));
-            engine.step(key, results, |step| step.apply_decision(decision, was_timer));
+            engine.step(key, results, |step| step.apply_decision(decision, was_timer, Reach::All));
             if is_last {
                 break;
             }
@@ -352,7 +394,7 @@ impl<E: Evaluator> EventBatch<'_, E> {
 
     async fn restore_secured(&mut self) {
         for key in self.engine.secured_instances() {
-            self.evaluate(&key, Stimulus::Timer).await;
+            self.evaluate(&key, Stimulus::Timer, 0).await;
         }
         // These have had no live reading since a restart or an edit.
         for key in self.engine.secured_instances() {

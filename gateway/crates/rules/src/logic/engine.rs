@@ -14,6 +14,7 @@ use super::index::{InstanceKey, RuleIndex};
 use super::input::DeletedReadings;
 use super::instance::Instance;
 use super::reconciler::{HardwareSwap, Intervention, Reconciler};
+use super::slow_rules::WaitingSteps;
 use super::state::InstanceState;
 use super::step::{Environment, InstanceStep, Limits, SharedUsage, StoreCondition};
 use super::totals::DailyTotal;
@@ -51,6 +52,7 @@ pub(crate) struct RuleEngine {
     pub(super) timers: BTreeSet<(i64, Option<Time>, InstanceKey)>,
     /// A large instance counts as several.
     pub(super) instance_count: usize,
+    pub(super) waiting: WaitingSteps,
     /// The instances whose state may have changed.
     dirty: Vec<InstanceKey>,
     /// The removed instances that have a stored state.
@@ -75,6 +77,7 @@ impl RuleEngine {
             index: RuleIndex::default(),
             timers: BTreeSet::new(),
             instance_count: 0,
+            waiting: WaitingSteps::default(),
             dirty: Vec::new(),
             removed: BTreeMap::new(),
         }
@@ -120,6 +123,7 @@ impl RuleEngine {
             running.rule = rule;
             return;
         }
+        self.adapt_waiting_to_edit(&rule);
         let mut states = BTreeMap::new();
         for (instance, bytes) in stored {
             match InstanceState::decode(&bytes) {
@@ -171,6 +175,7 @@ impl RuleEngine {
     /// The firings clear the rule's alarms, and switch off what it has switched on.
     pub(crate) fn remove_rule(&mut self, name: &str, now_ms: i64) -> Vec<Firing> {
         self.advance_time(now_ms);
+        self.waiting.retain(name, |_| false);
         self.unload(name, None);
         std::mem::take(&mut self.environment.outcome.firings)
     }
@@ -179,6 +184,7 @@ impl RuleEngine {
     pub(crate) fn remove_device(&mut self, device: &str, now_ms: i64) -> Vec<Firing> {
         self.advance_time(now_ms);
         self.environment.reconciler.remove_device(device);
+        self.retain_waiting(|step| &*step.key.instance != device);
         let mut affected = Vec::new();
         for running in self.rules.values_mut() {
             running.common_values.forget_device(&running.rule, device);
@@ -278,6 +284,10 @@ impl RuleEngine {
         self.environment.reconciler.shift(jump_ms, now_ms);
         self.rules.values_mut().for_each(|running| running.common_values.shift(jump_ms));
         self.rules.values_mut().flat_map(|running| &mut running.common_totals).for_each(|total| total.shift(jump_ms));
+        self.retain_waiting(|step| {
+            step.at_ms += jump_ms;
+            true
+        });
         self.realign(|instance| instance.shift(jump_ms));
     }
 
@@ -321,7 +331,16 @@ impl RuleEngine {
         let environment = &mut self.environment;
         environment.usage.subtract(&instance.state);
         let now_ms = environment.now_ms;
-        let result = change(&mut InstanceStep { key, rule, instance, environment, results, now_ms, due_ms: now_ms });
+        let result = change(&mut InstanceStep {
+            key,
+            rule,
+            instance,
+            environment,
+            results,
+            now_ms,
+            due_ms: now_ms,
+            queued_row: None,
+        });
         environment.usage.add(&instance.state);
         let wake_ms = instance.next_timer(rule).map(|(time_ms, _)| time_ms);
         if wake_ms != instance.wake_ms {

@@ -18,10 +18,16 @@ const MAX_CACHED_CELLS: usize = 32_768;
 pub(super) type Evaluated = Result<DeviceValue, PluginFault>;
 
 pub(crate) trait Evaluator: Send {
-    /// Returns the result of each of the rule's expressions, row after row. No row has an unknown value.
+    /// Returns the result of each of the rule's expressions, row after row. No row has an unknown value. An expression
+    /// that turns out to be slow has [`PluginFault::Stopped`] for its remaining rows.
     fn evaluate(&mut self, rows: &[(Arc<Rule>, Row)]) -> impl Future<Output = Vec<Evaluated>> + Send;
 
     fn decide(&mut self, situation: RuleSituation) -> impl Future<Output = Result<RuleDecision, PluginFault>> + Send;
+
+    /// Whether other rules must not wait for the rule's expressions and plugin.
+    fn is_slow(&self, _rule: &Rule) -> bool {
+        false
+    }
 }
 
 /// Evaluates in the plugin sandbox.
@@ -35,6 +41,13 @@ pub(crate) struct SandboxEvaluator {
 impl SandboxEvaluator {
     pub(crate) fn new(plugins: Plugins, tenant: Tenant, mode: RuleMode) -> Self {
         Self { plugins, tenant, mode, rule_plugins: HashMap::new() }
+    }
+
+    /// An evaluator for one of the rules.
+    pub(crate) fn for_rule(&self, rule: &Name) -> Self {
+        let mut evaluator = Self::new(self.plugins.clone(), self.tenant.clone(), self.mode);
+        evaluator.set_plugin(rule, self.rule_plugins.get(rule).cloned());
+        evaluator
     }
 
     pub(crate) fn set_plugin(&mut self, rule: &Name, plugin: Option<PluginInstance>) {
@@ -61,6 +74,13 @@ impl Evaluator for SandboxEvaluator {
             return Err(PluginFault::Trap("it is not loaded".into()));
         };
         self.plugins.decide(plugin, self.mode, situation).await
+    }
+
+    fn is_slow(&self, rule: &Rule) -> bool {
+        let has_slow_plugin =
+            || rule.plugin.is_some() && self.rule_plugins.get(&rule.name).is_some_and(PluginInstance::is_slow);
+        self.mode == RuleMode::Live
+            && (rule.expressions().iter().any(|(_, expression)| expression.is_slow()) || has_slow_plugin())
     }
 }
 

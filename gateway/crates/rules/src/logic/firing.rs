@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use tidegate_plugin::DeviceValue;
 
+use super::slow_rules::SlowCall;
 use crate::spec::{Action, Branch, Name, Rule, Severity, Upkeep, ValueRef, convert, is_off, name_as_text};
 
 /// The start of the type of a rule's alarms and events.
@@ -23,6 +24,8 @@ pub(crate) struct Outcome {
     pub(crate) is_interrupted: bool,
     /// Why a run by hand has done nothing.
     pub(crate) run_refusal: Option<String>,
+    /// The caller must make these calls, and pass each result back as an event.
+    pub(crate) slow_calls: Vec<SlowCall>,
 }
 
 #[derive(Clone, Debug, PartialEq)]

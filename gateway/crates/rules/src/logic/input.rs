@@ -11,6 +11,7 @@ use tidegate_plugin::DeviceValue;
 use super::firing::Effect;
 use super::index::{InstanceKey, RuleIndex};
 use super::reconciler::Doubt;
+use super::slow_rules::SlowResult;
 use crate::spec::{Name, Rule, ValueRef};
 
 /// A report that may have waited longer than this says nothing about a pending command.
@@ -46,6 +47,7 @@ pub(crate) enum Event {
     TargetsClosing(Arc<BTreeSet<ValueRef>>),
     /// The change that has closed targets was refused, or may have left their routes.
     TargetsReopened,
+    SlowCallFinished(Box<SlowResult>),
     AlarmCleared(ClearedAlarm),
     /// A user has acknowledged the rule's alarm.
     Acknowledged {

@@ -41,6 +41,8 @@ pub(super) struct Instance {
     pub(crate) started_ms: i64,
     pub(crate) last_arrival_ms: i64,
     pub(crate) last_step_ms: Option<i64>,
+    /// While steps of the instance wait in the queue of a slow rule, the time of the last one.
+    pub(crate) postponed_ms: Option<i64>,
     pub(crate) backlog_end_ms: i64,
     /// The instance's entry in the engine's timers.
     pub(crate) wake_ms: Option<i64>,
@@ -84,6 +86,7 @@ impl Instance {
             started_ms: now_ms,
             last_arrival_ms: now_ms,
             last_step_ms: None,
+            postponed_ms: None,
             backlog_end_ms: now_ms + BACKLOG_GAP_MS,
             wake_ms: None,
             occurrence_ms: None,
@@ -128,7 +131,7 @@ impl Instance {
         let own =
             [&mut self.started_ms, &mut self.last_arrival_ms, &mut self.rate_window_end_ms, &mut self.backlog_end_ms];
         let expected = self.watched.iter_mut().flat_map(|watched| &mut watched.expected).map(|(_, until_ms)| until_ms);
-        let others = self.incident.iter_mut().map(|(time_ms, _)| time_ms);
+        let others = self.incident.iter_mut().map(|(time_ms, _)| time_ms).chain(&mut self.postponed_ms);
         for time_ms in self.state.start_times().chain(own).chain(expected).chain(others) {
             *time_ms += jump_ms;
         }
@@ -227,16 +230,19 @@ impl Instance {
     /// The earliest timer, and its reason for users.
     pub(super) fn next_timer(&self, rule: &Rule) -> Option<(i64, &'static str)> {
         if let Some(end_ms) = self.override_end_ms(rule) {
-            return Some((end_ms, "override"));
+            return (Some(end_ms) > self.postponed_ms).then_some((end_ms, "override"));
         }
         let mut next = None;
         let mut offer = |time_ms: Option<i64>, reason| {
-            let time_ms = time_ms.filter(|_| time_ms > self.last_step_ms);
+            let time_ms = time_ms.filter(|_| time_ms > self.last_step_ms.max(self.postponed_ms));
             if let Some(time_ms) = time_ms.filter(|time_ms| next.is_none_or(|(next_ms, _)| *time_ms < next_ms)) {
                 next = Some((time_ms, reason));
             }
         };
         offer(self.state.delayed.first().map(DelayedAction::due_ms), "delay");
+        if self.postponed_ms.is_some() {
+            offer(self.state.delayed.iter().find(|action| action.is_safe()).map(DelayedAction::due_ms), "delay");
+        }
         offer(self.occurrence_ms, "schedule");
         offer(self.hold_end_ms(rule), "for");
         offer(self.repeat_ms(rule), "repeat");

@@ -8,6 +8,7 @@ use tidegate_plugin::{PluginFault, RuleDecision, RuleSituation, RuleTrigger};
 use super::firing::{Cause, Effect};
 use super::state::DelayedAction;
 use super::step::InstanceStep;
+use super::triggers::Reach;
 use super::values::Arrivals;
 use crate::spec::{Action, Branch};
 
@@ -49,9 +50,14 @@ impl InstanceStep<'_> {
         })
     }
 
-    pub(super) fn apply_decision(&mut self, decision: Result<RuleDecision, PluginFault>, was_timer: bool) {
+    pub(super) fn apply_decision(
+        &mut self,
+        decision: Result<RuleDecision, PluginFault>,
+        was_timer: bool,
+        reach: Reach,
+    ) {
         self.instance.fault = None;
-        let applied = decision.map_err(|fault| fault.to_string()).and_then(|decision| self.carry_out(decision));
+        let applied = decision.map_err(|fault| fault.to_string()).and_then(|decision| self.carry_out(decision, reach));
         if let Err(reason) = applied {
             self.record_fault("plugin", reason);
             if was_timer {
@@ -60,7 +66,7 @@ impl InstanceStep<'_> {
         }
     }
 
-    fn carry_out(&mut self, decision: RuleDecision) -> Result<(), String> {
+    fn carry_out(&mut self, decision: RuleDecision, reach: Reach) -> Result<(), String> {
         let names = || self.rule.actions.iter().map(Action::name);
         let mut chosen = Vec::new();
         for action in decision.actions {
@@ -84,7 +90,8 @@ impl InstanceStep<'_> {
         if decision.wake_at_ms != state.plugin_wake_ms {
             state.plugin_wake_ms = decision.wake_at_ms.map(|wake_ms| wake_ms.max(self.now_ms + MIN_WAKE_DELAY_MS));
         }
-        let actions = self.plan(chosen.into_iter());
+        let mut actions = self.plan(chosen.into_iter());
+        actions.retain(|action| reach == Reach::All || self.is_harmless(action));
         if !actions.iter().all(|action| self.clears_nothing(action)) {
             self.start_within_rate_limit(Cause::Plugin, Branch::Then, actions);
         }

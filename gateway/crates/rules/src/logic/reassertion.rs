@@ -44,7 +44,7 @@ impl InstanceStep<'_> {
         let previous = self.instance.urgency.replace(urgency).or(self.instance.state.urgency);
         let reconciler = &mut self.environment.reconciler;
         if previous != Some(urgency) && urgency != Urgency::BetweenThresholds {
-            reconciler.reassert(self.key, self.now_ms);
+            reconciler.reassert(self.key, self.environment.now_ms);
         }
         // Otherwise a value that hovers around the threshold would write with each reading.
         self.instance.state.urgency = reconciler.has_changed_safe_value(self.key).then_some(urgency);

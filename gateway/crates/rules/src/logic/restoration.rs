@@ -38,7 +38,7 @@ impl InstanceStep<'_> {
         let Some(min_ms) = min_ms else { return };
         for action in actions {
             if let Some(interruption) = self.interruption_of(&action.effect) {
-                action.after_ms += (interruption.off_ms + min_ms - self.now_ms).max(0);
+                action.after_ms += (interruption.off_ms + min_ms - self.environment.now_ms).max(0);
             }
         }
     }

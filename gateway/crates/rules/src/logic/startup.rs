@@ -20,6 +20,12 @@ impl RuleEngine {
         let now_ms = self.environment.now_ms;
         let is_restored = doubt == Doubt::AnyValue;
         let may_have_fired = is_restored || doubt == Doubt::UnrecordedRun;
+        if may_have_fired || !is_clock_trusted {
+            self.retain_waiting(|step| {
+                step.is_outdated = true;
+                true
+            });
+        }
         // A rule that is damaged or no longer valid does not run.
         let owners = self.environment.reconciler.table.owners();
         let mut ended: Vec<_> = owners.filter(|owner| !self.has_instance(owner)).cloned().collect();

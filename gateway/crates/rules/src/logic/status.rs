@@ -253,6 +253,9 @@ impl RuleEngine {
         if running.refused_ms.is_some_and(is_recent) {
             return Some("ignores some devices, because there are too many instances (rules.max_instances)".to_owned());
         }
+        if let Some(problem) = self.lag_problem(&running.rule.name, now_ms) {
+            return Some(problem);
+        }
         // A rule that only watches all devices has not failed because one of them has, which has its own alarm.
         let is_survey = running.rule.has_wildcard() && !running.rule.actions.iter().any(Action::is_command);
         let problems = running.instances.values().filter_map(|instance| {

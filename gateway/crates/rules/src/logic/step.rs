@@ -73,14 +73,17 @@ pub(super) struct InstanceStep<'a> {
     pub(crate) environment: &'a mut Environment,
     /// One for each of the rule's expressions, or none if they were not evaluated.
     pub(crate) results: &'a [Evaluated],
+    /// Earlier than the time of the environment if the step has waited in the queue of a slow rule.
     pub(crate) now_ms: i64,
     /// When the actions that run now were due. It is earlier than `now_ms` while a missed time is handled.
     pub(crate) due_ms: i64,
+    /// The values with which the step has waited in that queue.
+    pub(crate) queued_row: Option<Row>,
 }
 
 impl InstanceStep<'_> {
     pub(super) fn row(&self) -> Row {
-        self.environment.row(self.rule, self.instance)
+        self.queued_row.clone().unwrap_or_else(|| self.environment.row(self.rule, self.instance))
     }
 
     pub(super) fn is_due(&self, time_ms: Option<i64>) -> bool {
@@ -114,7 +117,7 @@ impl InstanceStep<'_> {
     /// Counts a problem, and shows it for a while.
     pub(super) fn record_incident(&mut self, reason: &'static str, text: String) {
         self.environment.outcome.faults.push(reason);
-        self.instance.incident = Some((self.now_ms, text));
+        self.instance.incident = Some((self.environment.now_ms, text));
     }
 
     /// Counts a firing, and returns whether it is within the rate limit.

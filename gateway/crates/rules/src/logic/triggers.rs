@@ -1,5 +1,6 @@
 //! Decides when a rule activates, clears and fires.
 
+use serde::{Deserialize, Serialize};
 use tidegate_base::time::duration::format_ms;
 use tidegate_base::time::timestamps;
 use tidegate_plugin::{DeviceValue, RuleSituation};
@@ -15,8 +16,8 @@ use super::step::InstanceStep;
 use super::values::Arrivals;
 use crate::spec::{Action, ActionKind, Branch, Trigger};
 
-/// Why an instance is evaluated.
-#[derive(Clone, Copy)]
+/// Why an instance is evaluated. It is stored for slow rules, so the serialized names must not change.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) enum Stimulus {
     Timer,
     Reading(Arrivals),
@@ -168,7 +169,7 @@ impl InstanceStep<'_> {
     /// Lets the reconciler send the values that wait for proof that the rule still wants them.
     pub(super) fn confirm_state_if_current(&mut self) {
         if self.instance.is_live || matches!(self.rule.trigger, Trigger::Silence { .. }) {
-            self.environment.reconciler.confirm_state(self.key, self.now_ms);
+            self.environment.reconciler.confirm_state(self.key, self.environment.now_ms);
         }
     }
 
@@ -294,7 +295,7 @@ impl InstanceStep<'_> {
         let state = &mut self.instance.state;
         state.reset_pending();
         state.is_active = is_active;
-        state.since_ms = now_ms;
+        state.since_ms = Some(self.environment.now_ms);
         state.must_resume = false;
         state.secured.clear();
         state.urgency = None;
@@ -459,7 +460,7 @@ impl InstanceStep<'_> {
         if is_missed {
             actions.retain(|action| self.is_safe_alone(action));
             for action in &mut actions {
-                action.after_ms = (self.due_ms + action.after_ms - self.now_ms).max(0);
+                action.after_ms = (self.due_ms + action.after_ms - self.environment.now_ms).max(0);
                 action.effect.update_options(|options| options.must_be_repeatable = true);
             }
         }

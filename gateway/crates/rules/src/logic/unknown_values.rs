@@ -39,6 +39,7 @@ impl InstanceStep<'_> {
             results,
             now_ms: self.now_ms,
             due_ms: self.due_ms,
+            queued_row: self.queued_row.clone(),
         }
     }
 
@@ -91,7 +92,7 @@ impl InstanceStep<'_> {
                 self.transition(safe, Cause::Unknown, Reach::All);
             }
             self.resume();
-            self.environment.reconciler.confirm_state(self.key, self.now_ms);
+            self.environment.reconciler.confirm_state(self.key, self.environment.now_ms);
         } else if self.is_safe_branch_postponed() {
             return self.change_state(!is_active, Reach::All);
         } else if is_stuck || self.has_lost_a_value() {

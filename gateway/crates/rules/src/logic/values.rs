@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use serde::{Deserialize, Serialize};
 use tidegate_base::reading::Quality;
 use tidegate_core::site::Calendar;
 use tidegate_plugin::DeviceValue;
@@ -31,7 +32,7 @@ pub(super) fn as_number(value: &DeviceValue) -> Option<f64> {
 }
 
 /// A set of indexes into a rule's values, of which there are at most 64.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Arrivals(u64);
 
 impl Arrivals {
@@ -41,6 +42,10 @@ impl Arrivals {
 
     pub(super) fn is_empty(self) -> bool {
         self.0 == 0
+    }
+
+    pub(super) fn union(self, other: Self) -> Self {
+        Self(self.0 | other.0)
     }
 
     pub(super) fn can_trigger(self, rule: &Rule) -> bool {

@@ -23,6 +23,7 @@ use super::firings::{ActionOutcome, FiringRecord};
 use super::quality::{FoundStale, ReportedStale};
 use super::results::{RefusedTarget, finished_event, refused_event};
 use super::rule_set::{Definition, RuleSet, load_plugin};
+use super::slow_calls::SlowCalls;
 use super::state_store::{MAX_FIRINGS_PER_RULE, StateStore};
 use super::store_outage::{StoreOutage, UnsavedWork};
 use super::watched::WatchedValues;
@@ -68,6 +69,7 @@ pub(super) struct LiveRules {
     tenant: Tenant,
     pub(super) engine: RuleEngine,
     evaluator: SandboxEvaluator,
+    slow_calls: SlowCalls,
     pub(super) states: StateStore,
     devices: KnownDevices,
     stale: ReportedStale,
@@ -95,6 +97,7 @@ impl LiveRules {
         site_id: u64,
         set: &RuleSet,
         outage: &StoreOutage,
+        slow_calls: SlowCalls,
     ) -> Result<Self, ApiError> {
         let app = &context.app;
         let mut states = StateStore::load(&app.store, site_id).await?;
@@ -111,11 +114,13 @@ impl LiveRules {
             let stored = instances.remove(&rule.name).unwrap_or_default();
             engine.insert_rule(rule.clone(), stored, start_ms);
         }
+        engine.restore_waiting(&states.waiting_steps());
         let mut live = Self {
             context: context.clone(),
             tenant: tenant.clone(),
             engine,
             evaluator: SandboxEvaluator::new(app.plugins.clone(), tenant.clone(), RuleMode::Live),
+            slow_calls,
             states,
             devices: KnownDevices::default(),
             stale: ReportedStale::default(),
@@ -336,6 +341,7 @@ impl LiveRules {
                 self.devices.address_report(&self.context.app, &self.tenant, command, Freshness::Live).await?;
             self.events.push(Event::ManualSet(command));
         }
+        self.events.extend(self.slow_calls.take_results());
         for _ in 0..MAX_ROUNDS {
             let mut firings = self.decide(now_ms).await?;
             for firing in firings.iter_mut().filter(|firing| firing.cause == Cause::CommandFailed) {
@@ -389,6 +395,9 @@ impl LiveRules {
         for (key, bytes) in self.engine.take_desired_changes() {
             self.states.set_desired(&key, bytes);
         }
+        for (number, bytes) in self.engine.take_waiting_changes() {
+            self.states.set_waiting_step(number, bytes);
+        }
     }
 
     /// Adds the statements that store what a replacement means for the desired values. No step may run until that
@@ -415,6 +424,9 @@ impl LiveRules {
         let outcome = self.engine.process(&inputs, now_ms, &mut self.evaluator).await;
         if outcome.is_interrupted {
             return Err(WriteError::Stopping);
+        }
+        for call in outcome.slow_calls {
+            self.slow_calls.start(call, &self.evaluator);
         }
         for reason in outcome.faults {
             rule_faults(reason).increment(1);

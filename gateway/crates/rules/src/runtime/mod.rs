@@ -13,6 +13,7 @@
 //!   [`CommitChain`](tidegate_engine::writer::CommitChain): if one fails, so do those behind it, and the next step
 //!   loads the committed states again, as after a restart.
 //! - Values that no rule uses never wait for that lock (`watched.rs`).
+//! - No step waits for a plugin or expression that is known to be slow (`slow_calls.rs`).
 //! - The order of locks is: edits, the workers of inputs, steps, objects. The subscription lock is taken only outside a step.
 //! - An action that cannot be done is recorded in its firing, and fails neither the step nor the reading.
 //! - While the store is full or failing, steps run in memory and their commands leave at once. States and alarms are
@@ -42,6 +43,7 @@ mod replacement;
 pub(crate) mod results;
 mod route_loss;
 mod rule_set;
+mod slow_calls;
 mod state_store;
 mod status;
 pub(crate) mod store_outage;

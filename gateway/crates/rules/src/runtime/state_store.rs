@@ -12,8 +12,9 @@
 //! | 2 | empty | The sum of the clock's jumps that the states include, in ms, as a big-endian `i64` |
 //! | 3 | `RULE/NUMBER` | A block of firing times (`firing_times.rs`). A rule's blocks are numbered from 0. |
 //! | 4 | The target | A desired value, as the logic encodes it |
+//! | 5 | `#NUMBER` | A step that a slow rule has not made yet, as the logic encodes it |
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::mem;
 use std::ops::Range;
 
@@ -32,6 +33,7 @@ const FIRINGS: usize = 1;
 const CLOCK: usize = 2;
 const TIMES: usize = 3;
 const DESIRED: usize = 4;
+const WAITING: usize = 5;
 
 pub(super) const MAX_FIRINGS_PER_RULE: usize = 20;
 /// While a tenant's firings exceed this size, a rule that fires keeps only its newest one.
@@ -123,6 +125,18 @@ impl StateStore {
 
     pub(super) fn set_desired(&mut self, key: &str, bytes: Bytes) {
         self.set((DESIRED, key.into()), bytes);
+    }
+
+    /// By number.
+    pub(super) fn waiting_steps(&self) -> BTreeMap<u64, Bytes> {
+        let stored = self.table.iter().filter(|(key, _)| key.0 == WAITING);
+        stored
+            .filter_map(|(key, bytes)| Some((key.1.as_str().strip_prefix('#')?.parse().ok()?, bytes.clone())))
+            .collect()
+    }
+
+    pub(super) fn set_waiting_step(&mut self, number: u64, bytes: Bytes) {
+        self.set((WAITING, format!("#{number}").as_str().into()), bytes);
     }
 
     /// The instances of each rule, with their states.

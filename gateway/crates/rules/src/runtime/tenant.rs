@@ -27,6 +27,7 @@ use super::context::RuleContext;
 use super::live::LiveRules;
 use super::missing_alarms::find_missing;
 use super::rule_set::RuleSet;
+use super::slow_calls::SlowCalls;
 use super::store_outage::{StoreOutage, UnsavedWork};
 use super::uncommitted::{ControlledValues, UncommittedReports};
 use super::watched::WatchedValues;
@@ -45,7 +46,7 @@ pub(super) struct TenantRules {
     pub(super) steps: Arc<tokio::sync::Mutex<StepState>>,
     inbox: Mutex<Vec<Notification>>,
     commits: Arc<CommitRecord>,
-    wakeup: Notify,
+    wakeup: Arc<Notify>,
     pub(super) stop: CancellationToken,
 }
 
@@ -123,7 +124,7 @@ impl TenantRules {
             steps: Arc::default(),
             inbox: Mutex::default(),
             commits: Arc::default(),
-            wakeup: Notify::new(),
+            wakeup: Arc::default(),
             stop,
         }
     }
@@ -190,8 +191,9 @@ impl TenantRules {
         steps.chain = CommitChain::default();
         let uncommitted = steps.uncommitted.to_late_reports();
         let set = self.committed();
-        let mut live =
-            Box::new(LiveRules::load(&self.context, self.tenant(), self.site_id, &set, &steps.outage).await?);
+        let slow_calls = SlowCalls::new(self.wakeup.clone());
+        let loading = LiveRules::load(&self.context, self.tenant(), self.site_id, &set, &steps.outage, slow_calls);
+        let mut live = Box::new(loading.await?);
         if mem::take(&mut steps.has_unsaved_commands) {
             live.review_start(PreviousRun::Copy);
         } else if !self.commits.has_succeeded.load(Ordering::Acquire) {

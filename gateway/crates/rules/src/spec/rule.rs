@@ -235,6 +235,19 @@ impl Rule {
         &self.expressions
     }
 
+    /// The number of arguments of its expressions.
+    pub(crate) fn row_length(&self) -> usize {
+        self.sources.len() + if self.reads_clock { CLOCK_PARAMETERS.len() } else { 0 }
+    }
+
+    /// Whether those arguments mean the same to both rules.
+    pub(crate) fn has_same_row(&self, other: &Self) -> bool {
+        self.sources == other.sources
+            && self.reads_clock == other.reads_clock
+            && self.device == other.device
+            && self.sources.iter().all(|source| self.unit_of(&source.address) == other.unit_of(&source.address))
+    }
+
     pub(crate) fn has_wildcard(&self) -> bool {
         self.device.as_deref() == Some(WILDCARD)
     }

@@ -133,7 +133,7 @@ pub(crate) enum Derivation {
 }
 
 /// An entry of a rule's `values`.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub(crate) struct ValueSource {
     pub(crate) alias: Name,
     pub(crate) address: ValueRef,

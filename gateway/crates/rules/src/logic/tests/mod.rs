@@ -11,6 +11,7 @@ mod properties;
 mod restarts;
 mod restoration;
 mod site;
+mod slow_rules;
 mod switching_off;
 mod totals;
 mod unavailable_values;

@@ -72,6 +72,49 @@ proptest! {
         prop_assert_eq!(batched.stored, singly.stored);
     }
 
+    #[test]
+    fn slow_calls_that_take_no_time_change_nothing(readings in readings(VALUES.len(), MIXED)) {
+        let mut quick = whole_guide();
+        let mut slow = whole_guide();
+        slow.evaluator.slow_rules = vec!["heat", "humid", "hall", "battery", "dry", "ventilate", "chained", "plugin"];
+        for (minute, report, _) in readings {
+            while let Some(wake_ms) = slow.engine.next_wake_ms().filter(|wake_ms| *wake_ms <= ms(minute)) {
+                slow.process(&[], wake_ms);
+                slow.finish_slow_calls(wake_ms, usize::MAX);
+            }
+            quick.deliver(minute, report.clone());
+            slow.deliver(minute, report);
+            slow.finish_slow_calls(ms(minute), usize::MAX);
+        }
+        for site in [&mut quick, &mut slow] {
+            site.firings.sort_by_key(|firing| (firing.rule.clone(), firing.instance.clone()));
+        }
+        prop_assert_eq!(slow.firings, quick.firings);
+        prop_assert_eq!(slow.stored, quick.stored);
+        prop_assert!(slow.waiting.is_empty());
+    }
+
+    #[test]
+    fn a_heater_whose_rule_lags_and_restarts_alternates_and_ends_off(readings in readings(1, MIXED)) {
+        let end_ms = ms(readings.last().unwrap().0 + 31);
+        let mut site = Site::from_guide(&["heat"]);
+        site.evaluator.slow_rules = vec!["heat"];
+        for (index, (minute, report, restarts)) in readings.into_iter().enumerate() {
+            if restarts {
+                site.restart(minute);
+            }
+            site.deliver(minute, report);
+            site.finish_slow_calls(ms(minute), index % 2);
+        }
+        site.process(&[], end_ms);
+        site.finish_slow_calls(end_ms, usize::MAX);
+        let commands: Vec<_> = site.firings.iter().flat_map(|firing| &firing.effects).collect();
+        for pair in commands.windows(2) {
+            prop_assert_ne!(pair[0], pair[1]);
+        }
+        prop_assert!(commands.last().unwrap().switches_off());
+    }
+
     // The other rules wait for a reading after a restart, on purpose.
     #[test]
     fn restarts_without_downtime_change_nothing(readings in readings(VALUES.len() - 1, &[Freshness::Live])) {

@@ -1,6 +1,6 @@
 //! A simulated site. Times are minutes since a Monday's midnight in Berlin.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use crate::logic::evaluator::{Evaluated, Evaluator};
 use crate::logic::values::{MINUTE_MS, Row, as_number};
 use crate::logic::{
     CommandResult, DeliveryOptions, Doubt, Effect, Event, FinishedCommand, Firing, Freshness, InstanceKey, Limits,
-    Report, RuleEngine, TimedEvent,
+    Report, RuleEngine, SlowCall, TimedEvent,
 };
 use crate::spec::tests::{fields, guide_rules, parse};
 use crate::spec::{Name, Rule, ValueRef};
@@ -33,6 +33,7 @@ pub(super) struct FakeEvaluator {
     pub(crate) calls: usize,
     pub(crate) state_padding: usize,
     pub(crate) fault: Option<PluginFault>,
+    pub(crate) slow_rules: Vec<&'static str>,
 }
 
 fn calculate(source: &str, rule: &Rule, row: &Row) -> Option<DeviceValue> {
@@ -78,6 +79,10 @@ impl Evaluator for FakeEvaluator {
         let wake_at_ms = situation.wake_at_ms.or(Some(situation.now_ms + 5 * MINUTE_MS));
         Ok(RuleDecision { actions: Vec::new(), state: vec![count + 1; 1 + self.state_padding].into(), wake_at_ms })
     }
+
+    fn is_slow(&self, rule: &Rule) -> bool {
+        self.slow_rules.contains(&&*rule.name)
+    }
 }
 
 pub(super) fn report(minute: i64, address: &str, value: impl Into<Value>, origin: Freshness) -> Report {
@@ -103,6 +108,8 @@ pub(super) struct Site {
     pub(crate) faults: Vec<&'static str>,
     pub(crate) stored: BTreeMap<(Name, Name), Bytes>,
     pub(crate) desired: BTreeMap<String, Bytes>,
+    pub(crate) waiting: BTreeMap<u64, Bytes>,
+    slow_calls: VecDeque<SlowCall>,
     pub(crate) writes: usize,
     /// The devices that have several addresses.
     pub(crate) addresses: Vec<Vec<Name>>,
@@ -120,6 +127,8 @@ impl Site {
             faults: Vec::new(),
             stored: BTreeMap::new(),
             desired: BTreeMap::new(),
+            waiting: BTreeMap::new(),
+            slow_calls: VecDeque::new(),
             writes: 0,
             addresses: Vec::new(),
             run_refusal: None,
@@ -170,6 +179,8 @@ impl Site {
             let states = own.map(|(key, bytes)| (key.1.clone(), bytes.clone())).collect();
             self.engine.insert_rule(rule.clone(), states, ms(minute));
         }
+        self.engine.restore_waiting(&self.waiting);
+        self.slow_calls.clear();
         self.seed(minute, Some(Event::Started { doubt, is_clock_trusted: true }));
     }
 
@@ -193,6 +204,18 @@ impl Site {
         self.stored.retain(|_, bytes| !bytes.is_empty());
         self.desired.extend(self.engine.take_desired_changes());
         self.desired.retain(|_, bytes| !bytes.is_empty());
+        self.waiting.extend(self.engine.take_waiting_changes());
+        self.waiting.retain(|_, bytes| !bytes.is_empty());
+        self.slow_calls.extend(outcome.slow_calls);
+    }
+
+    /// Makes up to `count` calls of slow rules, one after the other.
+    pub(super) fn finish_slow_calls(&mut self, time_ms: i64, count: usize) {
+        for _ in 0..count {
+            let Some(call) = self.slow_calls.pop_front() else { return };
+            let result = call.run(&mut self.evaluator).now_or_never().flatten().unwrap();
+            self.process(&[TimedEvent { at_ms: time_ms, event: Event::SlowCallFinished(Box::new(result)) }], time_ms);
+        }
     }
 
     /// Says whether `DEVICE/VALUE` is stale, and from which minute.
