@@ -8,6 +8,7 @@ use tidegate_base::message::Tenant;
 use tidegate_plugin::{
     DeviceValue, ExpressionBatch, PluginFault, PluginInstance, Plugins, RuleDecision, RuleMode, RuleSituation,
 };
+use tokio::sync::SetOnce;
 
 use super::values::Row;
 use crate::spec::{Name, Rule};
@@ -30,12 +31,15 @@ pub(crate) trait Evaluator: Send {
     }
 }
 
+/// Empty while a plugin is being loaded, and `None` if that has failed.
+type PluginSlot = Arc<SetOnce<Option<PluginInstance>>>;
+
 /// Evaluates in the plugin sandbox.
 pub(crate) struct SandboxEvaluator {
     plugins: Plugins,
     tenant: Tenant,
     mode: RuleMode,
-    rule_plugins: HashMap<Name, PluginInstance>,
+    rule_plugins: HashMap<Name, PluginSlot>,
 }
 
 impl SandboxEvaluator {
@@ -46,15 +50,22 @@ impl SandboxEvaluator {
     /// An evaluator for one of the rules.
     pub(crate) fn for_rule(&self, rule: &Name) -> Self {
         let mut evaluator = Self::new(self.plugins.clone(), self.tenant.clone(), self.mode);
-        evaluator.set_plugin(rule, self.rule_plugins.get(rule).cloned());
+        evaluator.rule_plugins.extend(self.rule_plugins.get(rule).map(|slot| (rule.clone(), slot.clone())));
         evaluator
     }
 
     pub(crate) fn set_plugin(&mut self, rule: &Name, plugin: Option<PluginInstance>) {
         match plugin {
-            Some(plugin) => self.rule_plugins.insert(rule.clone(), plugin),
+            Some(plugin) => self.rule_plugins.insert(rule.clone(), Arc::new(SetOnce::new_with(Some(Some(plugin))))),
             None => self.rule_plugins.remove(rule),
         };
+    }
+
+    /// Returns the slot for a plugin that is not loaded yet. Until the caller fills it, the rule counts as slow.
+    pub(crate) fn expect_plugin(&mut self, rule: &Name) -> PluginSlot {
+        let slot = PluginSlot::default();
+        self.rule_plugins.insert(rule.clone(), slot.clone());
+        slot
     }
 }
 
@@ -70,15 +81,15 @@ impl Evaluator for SandboxEvaluator {
     }
 
     async fn decide(&mut self, situation: RuleSituation) -> Result<RuleDecision, PluginFault> {
-        let Some(plugin) = self.rule_plugins.get(situation.rule.as_str()) else {
-            return Err(PluginFault::Trap("it is not loaded".into()));
-        };
+        let not_loaded = || PluginFault::Trap("it is not loaded".into());
+        let slot = self.rule_plugins.get(situation.rule.as_str()).ok_or_else(not_loaded)?;
+        let plugin = slot.wait().await.as_ref().ok_or_else(not_loaded)?;
         self.plugins.decide(plugin, self.mode, situation).await
     }
 
     fn is_slow(&self, rule: &Rule) -> bool {
-        let has_slow_plugin =
-            || rule.plugin.is_some() && self.rule_plugins.get(&rule.name).is_some_and(PluginInstance::is_slow);
+        let is_slow = |slot: &PluginSlot| slot.get().is_none_or(|it| it.as_ref().is_some_and(PluginInstance::is_slow));
+        let has_slow_plugin = || rule.plugin.is_some() && self.rule_plugins.get(&rule.name).is_some_and(is_slow);
         self.mode == RuleMode::Live
             && (rule.expressions().iter().any(|(_, expression)| expression.is_slow()) || has_slow_plugin())
     }

@@ -50,12 +50,9 @@ impl TenantRules {
                 changed.push(name);
             }
         }
-        // The instances stay configured until the step takes them over.
-        let mut plugins = Vec::new();
         for (name, mut spec) in puts {
-            plugins.extend(
-                load_plugin(&self.context.app, self.tenant(), LoadMode::Strict, &name, spec.plugin.as_mut()).await?,
-            );
+            let app = &self.context.app;
+            let plugin = load_plugin(app, self.tenant(), LoadMode::Strict, &name, spec.plugin.as_mut()).await?;
             if set.definitions.get(name.as_str()).is_some_and(|existing| *existing.spec == spec) {
                 continue;
             }
@@ -64,7 +61,8 @@ impl TenantRules {
                 rule.restore_first_units(&previous.first_units());
             }
             changed.push(rule.name.clone());
-            set.definitions.insert(rule.name.clone(), Definition::new(spec, Ok(rule)));
+            let plugin = plugin.filter(|_| rule.enabled);
+            set.definitions.insert(rule.name.clone(), Definition { plugin, ..Definition::new(spec, Ok(rule)) });
         }
         if changed.is_empty() && !changes_settings {
             return prepared_change::commit(&self.context.app, others).await;

@@ -5,6 +5,7 @@ use std::mem;
 use std::sync::Arc;
 
 use tidegate_base::message::Tenant;
+use tidegate_base::process::supervisor::supervised;
 use tidegate_base::telemetry::{rule_faults, rule_firings};
 use tidegate_core::App;
 use tidegate_core::devices::pair::DevicePair;
@@ -13,7 +14,7 @@ use tidegate_core::reported::{Arrival, ValueReport};
 use tidegate_engine::subscription_plugin_loader::LoadMode;
 use tidegate_engine::writer::WriteError;
 use tidegate_input::command::{CommandAction, CommandState, RuleResult, delete_statements};
-use tidegate_plugin::{DeviceValue, RuleMode};
+use tidegate_plugin::{DeviceValue, PluginInstance, RuleMode};
 use tidegate_store::{PreviousRun, Statement};
 
 use super::actions::StagedActions;
@@ -139,7 +140,7 @@ impl LiveRules {
             }
         }
         let rules: Vec<_> = set.active().collect();
-        live.prepare(&rules, outage).await?;
+        live.prepare(set, &rules, outage).await?;
         Ok(live)
     }
 
@@ -161,18 +162,30 @@ impl LiveRules {
         now_ms
     }
 
-    /// Loads the plugins and current values of rules that have just been inserted.
-    async fn prepare(&mut self, rules: &[&Arc<Rule>], outage: &StoreOutage) -> Result<(), ApiError> {
-        let app = &self.context.app;
-        for rule in rules {
-            let plugin =
-                load_plugin(app, &self.tenant, LoadMode::Lenient, &rule.name, rule.plugin.clone().as_mut()).await;
-            let plugin = plugin.unwrap_or_else(|error| {
-                tracing::error!(%error, rule = &*rule.name, "the plugin of a rule cannot be loaded");
+    /// Loads a rule's plugin in the background, because other rules must not wait until it is compiled and configured.
+    fn prepare_plugin(&mut self, rule: &Rule, loaded: Option<PluginInstance>) {
+        let Some(mut named) = rule.plugin.clone().filter(|_| loaded.is_none()) else {
+            return self.evaluator.set_plugin(&rule.name, loaded);
+        };
+        let slot = self.evaluator.expect_plugin(&rule.name);
+        let app = self.context.app.clone();
+        let tenant = self.tenant.clone();
+        let name = rule.name.clone();
+        tokio::spawn(supervised("rule plugin", async move {
+            let plugin = load_plugin(&app, &tenant, LoadMode::Lenient, &name, Some(&mut named)).await;
+            let _ = slot.set(plugin.unwrap_or_else(|error| {
+                tracing::error!(%error, rule = &*name, "the plugin of a rule cannot be loaded");
                 None
-            });
-            self.evaluator.set_plugin(&rule.name, plugin);
+            }));
+        }));
+    }
+
+    /// Loads the plugins and current values of rules of `set` that have just been inserted.
+    async fn prepare(&mut self, set: &RuleSet, rules: &[&Arc<Rule>], outage: &StoreOutage) -> Result<(), ApiError> {
+        for rule in rules {
+            self.prepare_plugin(rule, set.definitions[&rule.name].plugin.clone());
         }
+        let app = &self.context.app;
         let watched = WatchedValues::new(rules.iter().copied());
         let mut stored = current_values::load(app, &self.tenant, &watched).await?;
         outage.update_stored(&mut stored);
@@ -238,7 +251,7 @@ impl LiveRules {
                 self.states.remove_firings(name);
             }
         }
-        self.prepare(&inserted, outage).await
+        self.prepare(after, &inserted, outage).await
     }
 
     /// Stops a rule as its deletion does. The next step sends its last commands.

@@ -24,11 +24,13 @@ pub(super) struct Definition {
     pub(super) rule: Result<Arc<Rule>, Arc<str>>,
     /// The size of its JSON.
     pub(super) bytes: usize,
+    /// The plugin of an enabled rule, if an edit has loaded it.
+    pub(super) plugin: Option<PluginInstance>,
 }
 
 impl Definition {
     pub(super) fn new(spec: RuleSpec, rule: Result<Arc<Rule>, Arc<str>>) -> Self {
-        Self { bytes: Self::bytes_of(&spec), spec: Arc::new(spec), rule }
+        Self { bytes: Self::bytes_of(&spec), spec: Arc::new(spec), rule, plugin: None }
     }
 
     pub(super) fn bytes_of(spec: &RuleSpec) -> usize {
