@@ -43,7 +43,7 @@ pub struct ReplaySpec {
     /// The start of the links in the bodies.
     pub(super) base_url: String,
     /// Their ids, in ascending order.
-    pub(super) subscriptions: Vec<u64>,
+    pub subscriptions: Vec<u64>,
     /// See [`ReplaySubject::digest`].
     pub(super) digest: String,
     /// See [`ReplaySubject::processor_delay_ms`].
@@ -231,8 +231,7 @@ impl ReplaySubject {
         results
     }
 
-    /// Checks that the user may read the history that a replay would send.
-    pub fn authorize(&self, user: &Principal) -> Result<(), ApiError> {
+    fn authorize(&self, user: &Principal) -> Result<(), ApiError> {
         for api in [Api::Measurements, Api::States, Api::Events].into_iter().filter(|api| self.selects(*api)) {
             check_history(user, api)?;
         }

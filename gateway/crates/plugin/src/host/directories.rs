@@ -58,7 +58,7 @@ pub trait TableDirectory: Send + Sync {
 }
 
 impl HostState {
-    /// What `configure` finds would reach whoever uploads or tries the plugin, so devices are unknown there too.
+    /// What `configure` finds would reach the user who uploads the plugin, so devices are unknown there too.
     fn may_look_up_devices(&mut self) -> Result<bool> {
         if self.hides_devices {
             self.write(Level::Warn, DEVICES_HIDDEN.to_owned())?;

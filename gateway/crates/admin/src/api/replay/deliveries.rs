@@ -8,11 +8,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidegate_base::spec;
 use tidegate_core::error::ApiError;
-use tidegate_core::replay::{Progress, ReplayPhase, ReplayStatus, ReplaySubject, Replays};
+use tidegate_core::replay::{Progress, ReplayPhase, ReplayStatus, Replays};
 use tidegate_core::site;
 use tidegate_engine::audit;
 use tidegate_engine::backlog::ReplayReceiver;
-use tidegate_engine::redaction::HIDDEN_REASON;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, schema};
@@ -94,15 +93,8 @@ async fn get(
     PathParams(path): PathParams<ReceiverPath>,
 ) -> Result<Response, ApiError> {
     let receiver = replay_receiver(&app, &Receiver::find(&app, &caller, &path)?)?;
-    let mut replay = Replays::status(&app, &receiver);
-    // A plugin's error can quote the history.
-    if let Some(error) = replay.as_mut().and_then(|replay| replay.error.as_mut())
-        && ReplaySubject::of_topic(&app, receiver.topic()).authorize(&caller.principal).is_err()
-    {
-        HIDDEN_REASON.clone_into(error);
-    }
     Ok(ok(&ReceiverReplay {
-        replay,
+        replay: Replays::status(&app, &receiver),
         refusal: Replays::check_receiver(&app, &receiver).err().map(|error| error.to_string()),
         time_zone: site::time_zone(&app, &caller.principal.tenant).await?.iana_name().unwrap_or("UTC").to_owned(),
     }))

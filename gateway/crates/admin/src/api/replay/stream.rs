@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_base::process::background::give_way;
+use tidegate_core::data_guard::DataOwner;
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_core::replay::{
@@ -23,6 +24,7 @@ use tidegate_core::replay::{
 };
 use tidegate_engine::delivery::ClaimedMessage;
 use tidegate_engine::output::plain_message::PlainMessage;
+use tidegate_engine::redaction::HIDDEN_REASON;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::write_json;
 use tidegate_server::http::keep_alive::EndlessResponse;
@@ -91,13 +93,15 @@ async fn get(
     let from = parameter(&query, "from").ok_or_else(|| InvalidInput::new("from", "is required, as in from=7d"))?;
     let permit = app.replay_streams.acquire(&caller.principal, &STREAM_LIMITS)?;
     let spec = plan(&app, &caller, &topic, from, parameter(&query, "to")).await?;
+    let sees_errors =
+        spec.subscriptions.iter().all(|id| DataOwner::Subscription(*id).may_read(&app, &caller.principal));
     let progress = Progress::new(&spec);
     let replay = Replay::open(&app.core, &topic.tenant, Arc::new(spec), progress).await?;
     let mut first = Vec::new();
     let status = replay.status();
     write_status(status.clone(), &mut first);
     let step = replay.step(PART_LIMITS);
-    let parts = ResponseParts { app, tenant: topic.tenant.clone(), status, step, _permit: permit };
+    let parts = ResponseParts { app, tenant: topic.tenant.clone(), status, step, sees_errors, _permit: permit };
     let rest = stream::unfold(Some(parts), |parts| async { Some(parts?.next().await) });
     let body = stream::iter([first]).chain(rest).map(|part| Ok::<_, !>(Bytes::from(part)));
     let mut response = EndlessResponse::with_body(Body::from_stream(body));
@@ -112,6 +116,8 @@ struct ResponseParts {
     /// The status after the parts so far.
     status: ReplayStatus,
     step: RunningStep,
+    /// A plugin's error can quote its settings and state, which a reader of the queue may not see.
+    sees_errors: bool,
     _permit: StreamPermit,
 }
 
@@ -123,6 +129,9 @@ impl ResponseParts {
             self.status.error = Some(format!("The replay has ended at {}: {error}", self.status.reached));
             Vec::new()
         });
+        if !self.sees_errors && self.status.error.is_some() {
+            self.status.error = Some(format!("The replay has ended at {}: {HIDDEN_REASON}", self.status.reached));
+        }
         write_status(self.status.clone(), &mut lines);
         (lines, (self.status.state == ReplayPhase::Running).then_some(self))
     }
