@@ -7,6 +7,7 @@ mod login_sessions;
 mod permissions;
 pub(crate) mod read_only;
 mod refused_logins;
+mod secrets;
 mod tenants;
 pub(crate) mod tls;
 mod users;

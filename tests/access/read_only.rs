@@ -9,7 +9,7 @@ use crate::cumulocity::uplink::{create, text};
 use crate::devices::inputs::{connect, create_input, publish, upload_script};
 use crate::harness::{Gateway, MockBroker, MockEndpoint, MockReply, PASSWORD, TestCa, alarm, eventually};
 
-/// Marks a secret in a field that is declared as one. Nobody gets to see it.
+/// Marks a secret in a field or a parameter that is known to hold one. Nobody gets to see it.
 const DECLARED: &str = "declared-s3cret-0123";
 /// Marks a secret in a field that administrators see, such as the path of a URL.
 const EMBEDDED: &str = "embedded-s3cret-0123";
@@ -56,7 +56,7 @@ async fn create_outputs(gateway: &Gateway, endpoint: &MockEndpoint, url: &str, p
     let proxy = json!({"url": proxy_url, "user": EMBEDDED, "password": DECLARED});
     let tls = json!({"certificate": certificate, "key": key});
     let mqtt = json!({"uri": format!("mqtt://{EMBEDDED}:{DECLARED}@{}/{EMBEDDED}", endpoint.addr),
-        "webSocket": format!("/?token={EMBEDDED}"), "will": {"topic": "gone", "payload": EMBEDDED}});
+        "webSocket": format!("/{EMBEDDED}?token={DECLARED}"), "will": {"topic": "gone", "payload": EMBEDDED}});
     let mut ids = Vec::new();
     for (name, mut output) in [
         ("chat", json!({"push": chat})),
@@ -119,13 +119,13 @@ async fn a_reader_finds_no_secret_in_any_response_and_the_log_has_none() {
         MockReply::Text(status, format!("Cannot serve {} with {key:?} and {}", request.path, request.text()))
     });
     broker.refuse_logins(0x86);
-    let url = endpoint.url(&format!("/api/{EMBEDDED}/lights?apikey={EMBEDDED}"));
+    let url = endpoint.url(&format!("/api/{EMBEDDED}/lights?apikey={DECLARED}"));
     let broker_url = format!("mqtt://{}", broker.addr);
     create_inputs(&gateway, &url, &broker_url).await;
     let silent_proxy = TcpListener::bind("127.0.0.1:0").unwrap();
     let outputs = create_outputs(&gateway, &endpoint, &url, &silent_proxy).await;
     let bridge = json!({"uri": format!("mqtt://{}", endpoint.addr), "out": ["far/#"], "user": EMBEDDED,
-        "password": DECLARED, "webSocket": format!("/?token={EMBEDDED}"),
+        "password": DECLARED, "webSocket": format!("/{EMBEDDED}?token={DECLARED}"),
         "will": {"topic": "gone", "payload": EMBEDDED}});
     gateway.put("/tidegate/v1/bridges/bridge", &bridge).await.expect(201);
     let script = "export function decide(values, context) { throw new Error(JSON.stringify(context.settings)); }";

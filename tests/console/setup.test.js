@@ -288,7 +288,9 @@ test("setting up a site", async (t) => {
 
   await t.test("an operator downloads a backup, and allows and removes addresses", async () => {
     await open("Settings");
-    const [download] = await Promise.all([page.waitForEvent("download"), click("Download a backup")]);
+    await click("Download a backup");
+    await label("Your own password").fill(PASSWORD);
+    const [download] = await Promise.all([page.waitForEvent("download"), confirm("Confirm")]);
     const backup = fs.readFileSync(await download.path(), "latin1");
     assert.ok(backup.startsWith("SQLite format 3") && backup.includes("ventilate"));
     await label("Host and port").fill(office.addresses.http);

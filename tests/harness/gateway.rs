@@ -279,6 +279,14 @@ impl Gateway {
         self.start_process().await;
     }
 
+    /// Checks that a gateway that has lost its users refuses the first password, and sets it again with the generated one.
+    pub(crate) async fn replace_generated_password(&self) {
+        self.get("/user/currentUser").await.expect(401);
+        let printed = self.running().stdout();
+        let generated = printed.split_once("TIDEGATE_PASSWORD=").unwrap().1.split_whitespace().next().unwrap();
+        self.put("/user/edge/users/admin", &json!({"password": PASSWORD})).user(USER, generated).await.expect(200);
+    }
+
     /// Waits until the gateway is ready again, also if it restarts itself for that.
     pub(crate) async fn wait_until_ready(&self) {
         eventually("the gateway is ready", async || {

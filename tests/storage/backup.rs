@@ -159,6 +159,9 @@ async fn failed_backup_reports_the_cause_and_leaves_no_files() {
     let download = gateway.call("POST", BACKUP).await.expect(200);
     assert!(download.header("content-disposition").unwrap().starts_with("attachment; filename=\"tidegate-20"));
     gateway.call("POST", BACKUP).anonymous().await.expect(401);
+    let login = gateway.call("POST", "/tidegate/v1/login").await.expect(200).json();
+    let refused = gateway.call("POST", BACKUP).bearer(login["token"].as_str().unwrap()).await.expect(403);
+    assert_eq!(refused.json()["error"], "security/PasswordRequired");
     gateway.add_user("edge", "reader", "ROLE_MEASUREMENT_READ,ROLE_INVENTORY_ADMIN").await;
     gateway.call("POST", BACKUP).user("edge/reader", PASSWORD).await.expect_error(403, "Access is denied.");
     let (succeeded, stderr) = backup_as(&gateway, "edge/reader", &file).await;

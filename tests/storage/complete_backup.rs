@@ -1,13 +1,15 @@
 //! Complete backups, daily backups, and `tidegate restore`.
 
 use std::fs;
+use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
 use age::secrecy::ExposeSecret as _;
 use serde_json::json;
 
-use crate::harness::{Gateway, PASSWORD, eventually, loopback, measurement_subscription};
+use crate::harness::{Gateway, PASSWORD, binary, eventually, loopback, measurement_subscription};
 
 const SITE: &str = r#"
 plugins.pass.file = "pass.js"
@@ -117,6 +119,29 @@ async fn restore_takes_either_form_and_replaces_data_only_if_asked() {
         gateway.stop().await;
     }
     succeed(&gateway, &["check", "--data", "data/before-restore-1"]);
+}
+
+#[tokio::test]
+async fn a_signal_leaves_no_unpacked_backup_behind() {
+    let gateway = Gateway::start().await;
+    succeed(&gateway, &["backup", "--complete", "box.tar"]);
+    let archive = fs::read(gateway.path("box.tar")).unwrap();
+    let target = gateway.path("restored");
+    for signal in ["TERM", "INT", "HUP"] {
+        // A pipe keeps the command in the middle of the archive.
+        let mut command = Command::new("env");
+        command.arg("--default-signal").arg(binary()).args(["restore", "-", "--data"]).arg(&target);
+        let mut restore = command.stdin(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+        let mut input = restore.stdin.take().unwrap();
+        input.write_all(&archive[..archive.len() / 2]).unwrap();
+        let has_files = || target.exists() && files_in(&target).iter().any(|staging| !files_in(staging).is_empty());
+        eventually("the backup is being unpacked", async || has_files().then_some(())).await;
+        assert!(
+            Command::new("sh").args(["-c", &format!("kill -{signal} {}", restore.id())]).status().unwrap().success()
+        );
+        assert_eq!(restore.wait().unwrap().code(), Some(1), "{signal}");
+        assert_eq!(files_in(&target), Vec::<PathBuf>::new(), "{signal}");
+    }
 }
 
 // A consumer that has seen the messages of one restored gateway would drop those of the next as duplicates, and a reader

@@ -322,6 +322,7 @@ async fn a_lost_database_starts_anew_from_the_site_file_and_refuses_old_tokens()
     fs::write(gateway.path("site.toml"), "[subscriptions.Sub1]\napis = ['measurements']").unwrap();
     gateway.set_env("TIDEGATE_SITE", "site.toml");
     gateway.start_process().await;
+    gateway.replace_generated_password().await;
     assert!(gateway.wait_for_status("gateway", "lost").await.contains("started anew"));
     assert_eq!(gateway.consumer_with_token(&token).await.err(), Some(401));
     gateway.consumer("Sub1", "reader").await;

@@ -335,6 +335,7 @@ async fn measurements_survive_the_loss_of_the_start_of_the_file() {
     let saved = rows(&Connection::open(database(&fixture.gateway)).unwrap(), "measurement");
     assert!(rows(&fixture.original, "measurement").iter().all(|(id, row)| saved.get(id) == Some(row)));
     fixture.gateway.start_process().await;
+    fixture.gateway.replace_generated_password().await;
     let id: i64 = fixture.gateway.device("new").await.parse().unwrap();
     assert!(id > *saved.keys().last().unwrap());
 }

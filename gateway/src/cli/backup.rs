@@ -12,9 +12,10 @@ use tempfile::NamedTempFile;
 use tidegate_admin::api::storage::backup::{BACKUP_PATH, COMPLETE_BACKUP_PATH};
 use tidegate_admin::site_file::source::find_references;
 use tidegate_backup::{Contents, Recipient};
+use tidegate_base::process::temp_paths::RemoveOnSignal;
 use tidegate_store::{BackupScope, FILE_NAME, Installation};
 
-use super::serve::ShutdownSignals;
+use super::interruption::clean_up_on_signal;
 use super::terminal::{ByteProgress, eprint, print};
 use super::users_and_tenants::{ResolvedTarget, TargetArgs, lock_database};
 
@@ -44,6 +45,7 @@ pub(crate) struct BackupArgs {
 /// Fails if the file exists or cannot be written, or if the gateway refuses the request.
 pub(crate) async fn backup(args: BackupArgs) -> anyhow::Result<()> {
     let (file, is_complete) = (args.file.clone(), args.complete);
+    clean_up_on_signal("interrupted; the backup was not written")?;
     if file == Path::new("-") {
         ensure!(!io::stdout().is_terminal(), "a backup is not text: redirect standard output, or name a file");
         return write(args, &std::env::temp_dir(), &mut io::stdout().lock()).await;
@@ -55,14 +57,11 @@ pub(crate) async fn backup(args: BackupArgs) -> anyhow::Result<()> {
     let write_error = || format!("cannot write {}", file.display());
     // Created with mode 0600, and deleted on drop.
     let mut temp_file = NamedTempFile::new_in(parent_dir).with_context(write_error)?;
-    let mut signals = ShutdownSignals::new()?;
-    tokio::select! {
-        written = write(args, parent_dir, temp_file.as_file_mut()) => written.map_err(|error| {
-            let is_full = error.downcast_ref::<io::Error>().is_some_and(|it| it.kind() == io::ErrorKind::StorageFull);
-            if is_full { error.context(write_error()) } else { error }
-        })?,
-        () = signals.wait() => bail!("interrupted; {} was not written", file.display()),
-    }
+    let _remove_on_signal = RemoveOnSignal::new(temp_file.path());
+    write(args, parent_dir, temp_file.as_file_mut()).await.map_err(|error| {
+        let is_full = error.downcast_ref::<io::Error>().is_some_and(|it| it.kind() == io::ErrorKind::StorageFull);
+        if is_full { error.context(write_error()) } else { error }
+    })?;
     temp_file.as_file().sync_all().with_context(write_error)?;
     temp_file.persist_noclobber(&file).map_err(|error| error.error).with_context(write_error)?;
     File::open(parent_dir).and_then(|directory| directory.sync_all()).with_context(write_error)?;
@@ -102,6 +101,7 @@ async fn write(args: BackupArgs, temp_dir: &Path, output: &mut impl Write) -> an
     // The copy is not encrypted, so it must stay off a disk that is not trusted.
     let temp_dir = if recipient.is_some() { &data } else { temp_dir };
     let copy = NamedTempFile::new_in(temp_dir).with_context(|| format!("cannot write to {}", temp_dir.display()))?;
+    let _remove_on_signal = RemoveOnSignal::new(copy.path());
     let scope = if args.without_history { BackupScope::WithoutHistory } else { BackupScope::Everything };
     tidegate_store::back_up_stopped(&data.join(FILE_NAME), scope, copy.path()).await?;
     if !args.complete {

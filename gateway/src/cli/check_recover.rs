@@ -11,6 +11,7 @@ use tidegate_base::process::data_dir::lock;
 use tidegate_store::{FILE_NAME, RecoverError, StoreError};
 
 use super::backup::GATEWAY_RUNNING;
+use super::interruption::clean_up_on_signal;
 use super::terminal::{eprint, print, print_text};
 use super::users_and_tenants::lock_database;
 
@@ -97,6 +98,7 @@ async fn unpack_archive(file: &Path, identity: Option<&Path>) -> anyhow::Result<
     if !tidegate_backup::is_archive(file)? {
         return Ok(None);
     }
+    clean_up_on_signal("interrupted; the backup was not checked")?;
     let options = RestoreOptions { data_dir: &std::env::temp_dir(), config_dir: None, identity };
     StagedRestore::stage(File::open(file)?, &options).await.map(Some)
 }

@@ -24,6 +24,7 @@ mod help;
 mod history;
 mod import;
 mod input_commands;
+mod interruption;
 mod listen;
 mod lookup_table;
 mod manual;

@@ -9,9 +9,10 @@ use anyhow::{Context as _, ensure};
 use clap::Args;
 use jiff::Timestamp;
 use tidegate_backup::{RestoreOptions, StagedRestore};
-use tidegate_base::process::data_dir::lock;
+use tidegate_base::process::data_dir::{lock, refuse_foreign_links};
 use tidegate_base::time::timestamps;
 
+use super::interruption::clean_up_on_signal;
 use super::terminal::{ByteProgress, eprint, print};
 
 /// The data directory of the Debian package's service.
@@ -47,6 +48,7 @@ pub(crate) struct RestoreArgs {
 pub(crate) async fn restore(args: RestoreArgs) -> anyhow::Result<()> {
     let name = if args.file == Path::new("-") { "standard input".to_owned() } else { args.file.display().to_string() };
     let refusal = || format!("cannot restore {name}, and nothing was changed");
+    clean_up_on_signal("interrupted; run the restore again")?;
     let staged = stage(&args).await.with_context(refusal)?;
     let has_service = is_package_service(&args.data);
     let was_active = has_service && systemctl("is-active").is_ok();
@@ -114,6 +116,8 @@ async fn stage(args: &RestoreArgs) -> anyhow::Result<StagedRestore> {
         );
         Box::new(File::open(&args.file)?)
     };
+    // Staging opens the replaced database before the directory is locked.
+    refuse_foreign_links(&args.data)?;
     let options = RestoreOptions {
         data_dir: &args.data,
         config_dir: args.config_dir.as_deref(),

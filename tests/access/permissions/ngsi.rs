@@ -43,14 +43,15 @@ async fn readers_see_no_credentials_in_subscriptions() {
         "tidegate": {"metadata": {"plugin": "ngsi-metadata", "settings": {"set": {"X-Key": "s3cret"}}}},
     });
     for (uri, masked) in [
-        (endpoint.url("/in?key=s3cret"), endpoint.url("/***")),
+        (endpoint.url("/s3cret?key=s3cret"), endpoint.url("/***")),
         (format!("mqtt://s3cret@{}/a@b", endpoint.addr), format!("mqtt://***@{}/a@b", endpoint.addr)),
     ] {
         subscribe(&gateway, &uri, &secrets).await;
         for path in [SUBSCRIPTION, SUBSCRIPTIONS] {
             let body = gateway.get(path).user("reader", PASSWORD).await.expect(200).text();
             assert!(!body.contains("s3cret"), "{body}");
-            assert_eq!(gateway.get(path).await.expect(200).text().matches("s3cret").count(), 4);
+            // An administrator sees the path and the user name.
+            assert_eq!(gateway.get(path).await.expect(200).text().matches("s3cret").count(), 1);
         }
         let body = gateway.get(SUBSCRIPTION).user("reader", PASSWORD).await.json();
         let body = &body["notification"]["endpoint"];

@@ -25,6 +25,8 @@ pub(crate) fn adapt(manifest: &Manifest, staged: &Path, target: &Path) -> anyhow
     }
     if let Some(site_file) = &manifest.site_file {
         adapt_site_file(manifest, site_file, staged, target, &mut notes)?;
+    }
+    if manifest.needs_environment() {
         write_environment(manifest, staged, target)?;
     }
     Ok(notes)

@@ -99,6 +99,12 @@ impl Contents {
             contents.add_site(&file, variables.as_deref(), read_site)?;
         }
         contents.add_revision_sources(installation)?;
+        // Only root may be able to read it. A running gateway has its variables anyway.
+        let environment_file = contents.config_dir.as_ref().map(|directory| directory.join(ENVIRONMENT_FILE));
+        if let Some(file) = environment_file.filter(|file| File::open(file).is_ok()) {
+            contents.add_configuration(&file)?;
+            contents.site_errors.clear();
+        }
         Ok(contents)
     }
 
@@ -124,13 +130,7 @@ impl Contents {
             let relative = self.add_configuration(&file.with_file_name(&written))?;
             self.manifest.site_paths.insert(written, relative);
         }
-        // Only root may be able to read it. A running gateway has its variables anyway.
-        let environment_file = self.config_dir.as_ref().map(|directory| directory.join(ENVIRONMENT_FILE));
-        if let Some(file) = environment_file.filter(|file| File::open(file).is_ok()) {
-            self.add_configuration(&file)?;
-        } else {
-            self.site_errors = errors;
-        }
+        self.site_errors = errors;
         Ok(())
     }
 

@@ -29,6 +29,13 @@ pub(crate) struct Manifest {
     pub(crate) variables_file: Option<String>,
     /// The files that the site file names, by their path in that file.
     pub(crate) site_paths: BTreeMap<String, String>,
-    /// The environment variables that the site file reads.
+    /// The environment variables that the site file reads, or that a revision may read.
     pub(crate) environment: BTreeMap<String, String>,
+}
+
+impl Manifest {
+    /// Whether the restored gateway needs environment variables. A site that takes revisions may have no site file.
+    pub(crate) fn needs_environment(&self) -> bool {
+        self.site_file.is_some() || self.variables_file.is_some() || !self.environment.is_empty()
+    }
 }

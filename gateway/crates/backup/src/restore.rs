@@ -16,6 +16,7 @@ use tidegate_base::process::data_dir::{
     DAMAGE_MARKER_FILE, KEYS_DIR, UNSEEN_LOSSES_FILE, create_private_dir, flush_file, write_private_file,
 };
 use tidegate_base::process::fault_points;
+use tidegate_base::process::temp_paths::RemoveOnSignal;
 use tidegate_base::text::file_kind::{ExpectedFile, FileKind, SIGNATURE_BYTES};
 use tidegate_store::{FILE_NAME, RevokedAccess, StoreError};
 
@@ -45,6 +46,8 @@ pub struct RestoreOptions<'a> {
 /// A backup that has been verified. Dropping it leaves the directories as they were.
 pub struct StagedRestore {
     staging: TempDir,
+    /// `None` once the installation has begun, because the directory then marks the restore as unfinished.
+    remove_on_signal: Option<RemoveOnSignal>,
     /// Declared after `staging`, which must be deleted first.
     _created_dirs: CreatedDirs,
     data_dir: PathBuf,
@@ -87,6 +90,7 @@ impl StagedRestore {
         let mut builder = tempfile::Builder::new();
         builder.prefix(STAGING_PREFIX).permissions(Permissions::from_mode(0o700));
         let staging = builder.tempdir_in(&data_dir).with_context(write_error)?;
+        let remove_on_signal = Some(RemoveOnSignal::new(staging.path()));
         let manifest = unpack(input, options.identity, staging.path())?;
         verify_database(&staging.path().join(DATABASE_ENTRY), manifest.is_some()).await?;
         let mut notes = Vec::new();
@@ -106,7 +110,7 @@ impl StagedRestore {
                 notes.push("This backup has only the database, so keys and configuration stay as they are.".to_owned());
             }
         }
-        Ok(Self { staging, _created_dirs: created_dirs, data_dir, config_dir, manifest, notes })
+        Ok(Self { staging, remove_on_signal, _created_dirs: created_dirs, data_dir, config_dir, manifest, notes })
     }
 
     /// The unpacked database.
@@ -198,6 +202,7 @@ impl StagedRestore {
             self.create_dir(directory).with_context(|| format!("cannot create {}", directory.display()))?;
             tempfile::tempfile_in(directory).with_context(|| format!("cannot write to {}", directory.display()))?;
         }
+        self.remove_on_signal = None;
         let kept = self.kept_dir();
         let database_files = ["", "-wal", "-shm", "-journal"].map(|suffix| format!("{FILE_NAME}{suffix}"));
         for name in database_files.iter().map(String::as_str).chain([DAMAGE_MARKER_FILE, UNSEEN_LOSSES_FILE]) {
@@ -238,8 +243,9 @@ impl StagedRestore {
         };
         let serve = format!("tidegate serve --data {}", quote(&self.data_dir));
         let Some(directory) = &self.config_dir else { return vec![serve] };
-        let has_site = self.manifest.as_ref().is_some_and(|manifest| manifest.site_file.is_some());
-        let environment = has_site.then(|| format!("set -a; . {}; set +a", quote(&directory.join(ENVIRONMENT_FILE))));
+        let needs_environment = self.manifest.as_ref().is_some_and(Manifest::needs_environment);
+        let environment =
+            needs_environment.then(|| format!("set -a; . {}; set +a", quote(&directory.join(ENVIRONMENT_FILE))));
         environment.into_iter().chain([format!("{serve} --config {}", quote(&directory.join(CONFIG_NAME)))]).collect()
     }
 

@@ -116,6 +116,16 @@ fn the_configuration_is_adapted_to_its_new_directory() {
 }
 
 #[test]
+fn a_site_without_a_site_file_gets_the_variables_of_its_revisions_back() {
+    let staged = tempfile::tempdir().unwrap();
+    let environment = [("KEY".to_owned(), "k".to_owned())].into();
+    let manifest = Manifest { variables_file: Some("north.toml".to_owned()), environment, ..Manifest::default() };
+    configuration::adapt(&manifest, staged.path(), Path::new("/new")).unwrap();
+    let written = fs::read_to_string(staged.path().join("site/site.env")).unwrap();
+    assert_eq!(written, "KEY=\"k\"\nTIDEGATE_VARIABLES=\"/new/north.toml\"\n");
+}
+
+#[test]
 fn only_the_right_key_decrypts() {
     let root = tempfile::tempdir().unwrap();
     let identities = [age::pq::Identity::generate(), age::pq::Identity::generate()];

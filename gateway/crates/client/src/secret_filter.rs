@@ -7,12 +7,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE_NO_PAD};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::Value;
+use tidegate_base::secret::MASK;
 
 use super::failure::ClientFailure;
 
-const REDACTED: &str = "***";
 /// Shorter texts are not removed, because they would match parts of ordinary words.
 const MIN_SEARCHED_BYTES: usize = 4;
+/// This much of a secret's beginning is removed even if nothing shows that a message has cut it off.
+const LONG_PREFIX_BYTES: usize = 32;
 
 /// The forms in which a peer may write some secrets, longest first. Cheap to clone.
 #[derive(Clone, Default)]
@@ -35,9 +37,10 @@ impl SecretFilter {
         Self(forms.into())
     }
 
-    /// Replaces each secret in `text` with `***`, also if it is percent-encoded.
+    /// Replaces each secret in `text` with `***`, also if it is percent-encoded or cut off.
     pub fn redact(&self, text: &str) -> String {
-        let text = self.0.iter().fold(text.to_owned(), |text, form| text.replace(form, REDACTED));
+        let text = self.0.iter().fold(text.to_owned(), |text, form| text.replace(form, MASK));
+        let text = self.0.iter().fold(text, |text, form| remove_prefixes(&text, form));
         if !text.contains('%') {
             return text;
         }
@@ -45,7 +48,7 @@ impl SecretFilter {
         let redact_word = |word: &str| {
             let decoded = percent_decode_str(word).decode_utf8_lossy();
             let has_secret = decoded != word && self.0.iter().any(|form| decoded.contains(form));
-            if has_secret { REDACTED.to_owned() } else { word.to_owned() }
+            if has_secret { MASK.to_owned() } else { word.to_owned() }
         };
         text.split(' ').map(redact_word).collect::<Vec<_>>().join(" ")
     }
@@ -65,6 +68,21 @@ impl SecretFilter {
         failure.reason = self.redact(&failure.reason);
         failure
     }
+}
+
+/// Error messages quote only the beginning of a long value, most of them followed by `…`.
+fn remove_prefixes(mut text: &str, secret: &str) -> String {
+    let first_chars = &secret[..secret.ceil_char_boundary(MIN_SEARCHED_BYTES)];
+    let mut result = String::new();
+    while let Some(start) = text.find(first_chars) {
+        let common = text[start..].chars().zip(secret.chars()).take_while(|(left, right)| left == right);
+        let length: usize = common.map(|(char, _)| char.len_utf8()).sum();
+        let (prefix, rest) = text[start..].split_at(length);
+        result += &text[..start];
+        result += if length >= LONG_PREFIX_BYTES || rest.starts_with('…') { MASK } else { prefix };
+        text = rest;
+    }
+    result + text
 }
 
 /// The secrets of a login: the password, and the text that Basic authentication encodes.
@@ -119,6 +137,15 @@ mod tests {
         ] {
             assert_eq!(filter.redact(&format!("bad {form} at 50%")), "bad *** at 50%", "{form}");
         }
+    }
+
+    #[test]
+    fn a_secret_that_is_cut_off_is_removed() {
+        let secret = "s3cret-ä".repeat(11);
+        let filter = SecretFilter::new([&secret]);
+        let start = |chars: usize| secret.chars().take(chars).collect::<String>();
+        let text = format!("'{}…', '{}', s3cr", start(8), start(64));
+        assert_eq!(filter.redact(&text), "'***…', '***', s3cr");
     }
 
     #[test]

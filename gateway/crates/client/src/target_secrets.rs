@@ -1,47 +1,83 @@
 //! The secrets in the JSON form of an output or bridge. Responses show `***` in their place, and an update can send
-//! that back to keep them. A secret is a field with `writeOnly` in the schema of its kind, or the password in a URI.
+//! that back to keep them. A secret is a field with `writeOnly` in the schema of its kind, or what
+//! [`tidegate_base::secret::text`] finds in another field, such as the password in a URI.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use percent_encoding::percent_decode_str;
 use serde_json::Value;
 use tidegate_base::json::InvalidInput;
+use tidegate_base::secret::{MASK, text};
 
 use super::secret_filter::{SecretFilter, login_secrets};
 
-/// What responses show in place of a secret.
-pub const REDACTED: &str = "***";
-/// The parameters in which InfluxDB 1, webhooks and others expect a secret.
-const SECRET_PARAMETERS: [&str; 7] = ["p", "password", "secret", "token", "access_token", "key", "api_key"];
-
-/// The JSON pointers of the fields that hold a secret.
-fn secret_pointers(object: &Value, schema: &Value) -> Vec<String> {
-    let mut pointers = Vec::new();
-    for (name, value) in object.as_object().into_iter().flatten() {
-        let field_schema = schema["properties"].get(name).unwrap_or(&schema["additionalProperties"]);
-        let pointer = format!("/{}", name.replace('~', "~0").replace('/', "~1"));
-        if field_schema["writeOnly"] == true {
-            pointers.push(pointer);
-        } else {
-            pointers.extend(secret_pointers(value, field_schema).iter().map(|inner| format!("{pointer}{inner}")));
-        }
-    }
-    pointers
+/// A string in a target.
+struct TextField<'a> {
+    /// Its JSON pointer.
+    pointer: String,
+    text: &'a str,
+    /// Whether the whole string is a secret.
+    is_secret: bool,
 }
 
-/// Replaces the secrets, except for the password in a URI.
-pub fn redact(mut target: Value, schema: &Value) -> Value {
-    for pointer in secret_pointers(&target, schema) {
-        *target.pointer_mut(&pointer).expect("invariant: the field exists") = REDACTED.into();
+impl TextField<'_> {
+    fn name(&self) -> String {
+        self.pointer[1..].replace('/', ".")
     }
-    target
+
+    fn is_masked(&self) -> bool {
+        if self.is_secret { self.text == MASK } else { text::is_masked(self.text) }
+    }
+
+    fn set_in(&self, target: &mut Value, text: &str) {
+        *target.pointer_mut(&self.pointer).expect("invariant: the field exists") = text.into();
+    }
+}
+
+fn text_fields<'a>(value: &'a Value, schema: &Value, pointer: String) -> Vec<TextField<'a>> {
+    match value {
+        Value::String(text) => vec![TextField { pointer, text, is_secret: schema["writeOnly"] == true }],
+        Value::Object(fields) => {
+            let within = |(name, value): (&String, &'a Value)| {
+                let field_schema = schema["properties"].get(name).unwrap_or(&schema["additionalProperties"]);
+                let schema = if schema["writeOnly"] == true { schema } else { field_schema };
+                text_fields(value, schema, format!("{pointer}/{}", name.replace('~', "~0").replace('/', "~1")))
+            };
+            fields.iter().flat_map(within).collect()
+        }
+        Value::Array(elements) => {
+            let within =
+                |(index, value): (usize, &'a Value)| text_fields(value, &schema["items"], format!("{pointer}/{index}"));
+            elements.iter().enumerate().flat_map(within).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Returns a copy with `***` in place of each secret.
+pub fn redact(target: &Value, schema: &Value) -> Value {
+    let mut shown = target.clone();
+    for field in text_fields(target, schema, String::new()) {
+        field.set_in(&mut shown, &if field.is_secret { MASK.into() } else { text::mask(field.text) });
+    }
+    shown
 }
 
 /// The secrets that an endpoint or its proxy gets to see, and could repeat in an error.
 pub fn sent_secrets(target: &Value, schema: &Value) -> SecretFilter {
+    let mut secrets = Vec::new();
     // A private key is never sent.
-    let pointers = secret_pointers(target, schema).into_iter().filter(|pointer| !pointer.starts_with("/tls/"));
-    let mut secrets: Vec<_> =
-        pointers.filter_map(|pointer| target.pointer(&pointer)?.as_str()).map(String::from).collect();
+    for field in text_fields(target, schema, String::new()).iter().filter(|field| !field.pointer.starts_with("/tls/")) {
+        if field.is_secret {
+            secrets.push(field.text.to_owned());
+        }
+        for found in text::find(field.text) {
+            let written = &field.text[found.range];
+            let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
+            // A plus sign in a parameter stands for a space.
+            secrets.extend([written.to_owned(), decode(written), decode(&written.replace('+', " "))]);
+        }
+    }
     for login in [target, &target["proxy"]] {
         secrets.extend(login_secrets(login["user"].as_str(), login["password"].as_str()));
     }
@@ -55,9 +91,6 @@ pub fn sent_secrets(target: &Value, schema: &Value) -> SecretFilter {
             secrets.extend(login_secrets(Some(user), Some(password)));
         }
     }
-    let query = target["uri"].as_str().and_then(|uri| uri.split_once('?')).map_or("", |(_, query)| query);
-    let parameters = form_urlencoded::parse(query.as_bytes()).filter(|(name, _)| SECRET_PARAMETERS.contains(&&**name));
-    secrets.extend(parameters.map(|(_, value)| value.into_owned()));
     SecretFilter::new(secrets)
 }
 
@@ -67,19 +100,15 @@ pub fn sent_secrets(target: &Value, schema: &Value) -> SecretFilter {
 /// Fails if `stored` has no such secret.
 pub fn restore(update: &mut Value, stored: &Value, schema: &Value) -> Result<Option<String>, InvalidInput> {
     let mut restored = None;
-    for pointer in secret_pointers(update, schema) {
-        let Some(value) = update.pointer_mut(&pointer).filter(|value| **value == REDACTED) else { continue };
-        let field = pointer[1..].replace('/', ".");
+    let sent = update.clone();
+    for field in text_fields(&sent, schema, String::new()).into_iter().filter(TextField::is_masked) {
         // The names of HTTP headers are stored in lower case.
-        let secret = stored.pointer(&pointer).or_else(|| stored.pointer(&pointer.to_ascii_lowercase()));
-        *value = secret.ok_or_else(|| no_stored_secret(&field))?.clone();
-        restored = Some(field);
-    }
-    if let Some((before, REDACTED, after)) = update["uri"].as_str().and_then(split_at_password) {
-        let (_, password, _) =
-            stored["uri"].as_str().and_then(split_at_password).ok_or_else(|| no_stored_secret("uri"))?;
-        update["uri"] = format!("{before}{password}{after}").into();
-        restored = Some("uri".to_owned());
+        let known = stored.pointer(&field.pointer).or_else(|| stored.pointer(&field.pointer.to_ascii_lowercase()));
+        let kept = known
+            .and_then(Value::as_str)
+            .and_then(|known| if field.is_secret { Some(known.to_owned()) } else { text::unmask(field.text, known) });
+        field.set_in(update, &kept.ok_or_else(|| no_stored_secret(&field.name()))?);
+        restored = Some(field.name());
     }
     Ok(restored)
 }
@@ -102,21 +131,12 @@ pub fn check_same_peer(
 /// Rejects a new target that was copied from a response. Header values are not checked, because released versions
 /// accept `***` there.
 pub fn reject_redacted(target: &Value, schema: &Value) -> Result<(), InvalidInput> {
-    let mut pointers = secret_pointers(target, schema).into_iter().filter(|pointer| !pointer.starts_with("/headers/"));
-    let redacted = pointers.find(|pointer| target.pointer(pointer).is_some_and(|value| value == REDACTED));
-    redacted.map_or(Ok(()), |pointer| Err(no_stored_secret(&pointer[1..].replace('/', "."))))
+    let fields = text_fields(target, schema, String::new());
+    let masked = fields.iter().find(|field| field.is_masked() && !field.pointer.starts_with("/headers/"));
+    masked.map_or(Ok(()), |field| Err(no_stored_secret(&field.name())))
 }
 
 /// The error for a `***` that stands for nothing.
 pub fn no_stored_secret(field: &str) -> InvalidInput {
-    InvalidInput::new(field, format!("has {REDACTED}, but there is no stored secret to keep; give the secret itself"))
-}
-
-/// Splits `scheme://user:password@host/…` into the text before the password, the password, and the rest.
-fn split_at_password(uri: &str) -> Option<(&str, &str, &str)> {
-    let (scheme, rest) = uri.split_once("://")?;
-    let (login, _) = rest.split('/').next()?.rsplit_once('@')?;
-    let (user, password) = login.split_once(':')?;
-    let start = scheme.len() + "://".len() + user.len() + ":".len();
-    Some((&uri[..start], password, &uri[start + password.len()..]))
+    InvalidInput::new(field, format!("has {MASK}, but there is no stored secret to keep; give the secret itself"))
 }

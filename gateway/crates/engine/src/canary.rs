@@ -90,7 +90,8 @@ impl StartCanaryRequest {
             let text = format!("'{fragments_plugin}' implements 'fragmentsToCopy' and has no versions");
             return Err(InvalidInput::new("plugin", text));
         }
-        let settings = self.settings.unwrap_or_else(|| current.settings.clone());
+        let mut settings = self.settings.unwrap_or_else(|| current.settings.clone());
+        settings.keep_secrets(Some(&current.settings))?;
         let plugin_ref = PluginRef { plugin: self.plugin, version: self.version, settings };
         Ok(CanarySpec { place: position, named: plugin_ref, share: self.share, since_ms })
     }

@@ -11,7 +11,7 @@
 //! - [`failed_deliveries`] and [`dead_letters`]: the messages that a receiver refuses.
 //! - [`losses`]: the record of the messages that a receiver will never get.
 //! - [`output`]: the consumers that the gateway pushes to, over HTTP or MQTT, or into a stream or Kafka.
-//! - [`audit`]: adds the entries of the audit log to commits. [`redaction`]: hides what may be a secret.
+//! - [`audit`]: adds the entries of the audit log to commits. [`redaction`] and [`plugin_secrets`]: hide secrets.
 //! - [`state_message`]: how on/off values and texts travel to outputs.
 //! - [`routing_table`] and [`subscription_extension`]: what the subscriptions of all protocol families share.
 //! - [`plugin_registry`], [`plugin_state`], [`subscription_state`] and [`canary`]: uploaded plugins, their durable state, and their rollout.
@@ -32,6 +32,7 @@ pub mod object_ids;
 pub mod output;
 pub mod pipeline;
 pub mod plugin_registry;
+pub mod plugin_secrets;
 pub mod plugin_state;
 pub mod quarantine_storage;
 pub mod redaction;

@@ -8,7 +8,8 @@
 //! added to the list.
 
 use serde_json::{Value, json};
-use tidegate_client::target_secrets::REDACTED;
+use tidegate_base::secret::MASK;
+use tidegate_base::secret::text::{mask, split_origin};
 
 /// What a reader sees in place of an error text.
 pub const HIDDEN_REASON: &str = "only administrators can see the reason";
@@ -32,24 +33,27 @@ pub fn hide_texts(name: &str, value: &mut Value) {
     match (name, value) {
         // Users choose the names within these two, so the list does not apply.
         ("settings", settings) => *settings = json!({}),
-        ("headers", Value::Object(headers)) => headers.values_mut().for_each(|text| *text = REDACTED.into()),
+        ("headers", Value::Object(headers)) => headers.values_mut().for_each(|text| *text = MASK.into()),
         (_, Value::Object(fields)) => fields.iter_mut().for_each(|(name, value)| hide_texts(name, value)),
         (_, Value::Array(elements)) => elements.iter_mut().for_each(|element| hide_texts(name, element)),
         ("uri" | "url" | "fallbackUris" | "activeUri", Value::String(uri)) => *uri = without_path(uri),
         // The path of a serial port is its address.
         ("connect", Value::String(uri)) if uri.starts_with("opc.tcp://") => *uri = without_path(uri),
         (_, Value::String(text)) if !VISIBLE_TEXTS.iter().any(|names| names.contains(&name)) => {
-            let replacement = if name.ends_with("Error") { HIDDEN_REASON } else { REDACTED };
+            let replacement = if name.ends_with("Error") { HIDDEN_REASON } else { MASK };
             replacement.clone_into(text);
         }
+        // A certificate's text can also have its private key.
+        (_, Value::String(text)) => *text = mask(text).into_owned(),
         _ => {}
     }
 }
 
 /// Keeps the scheme, host and port.
 fn without_path(uri: &str) -> String {
-    let Some((scheme, rest)) = uri.split_once("://") else { return REDACTED.to_owned() };
-    let (authority, path) = rest.split_once(['/', '?', '#']).unwrap_or((rest, ""));
-    let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
-    if path.is_empty() { format!("{scheme}://{host}") } else { format!("{scheme}://{host}/{REDACTED}") }
+    match split_origin(uri) {
+        _ if !uri.contains("://") => MASK.to_owned(),
+        (origin, "" | "/") => origin,
+        (origin, _) => format!("{origin}/{MASK}"),
+    }
 }

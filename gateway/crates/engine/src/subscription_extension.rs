@@ -377,11 +377,10 @@ impl SubscriptionExtension {
     #[must_use]
     pub fn to_json(&self) -> Option<impl Serialize + use<'_>> {
         let Self { filters, transforms, metadata, on_fault, gap_messages, inventory_updates, .. } = self;
-        let metadata = metadata.as_ref();
         let rendered = ExtensionJson {
-            filters,
-            transforms,
-            metadata,
+            filters: filters.iter().map(PluginRef::masked).collect(),
+            transforms: transforms.iter().map(PluginRef::masked).collect(),
+            metadata: metadata.as_ref().map(PluginRef::masked),
             on_fault: *on_fault,
             gap_messages: *gap_messages,
             inventory_updates: *inventory_updates,
@@ -397,12 +396,12 @@ impl SubscriptionExtension {
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct ExtensionJson<'a> {
-    #[serde(skip_serializing_if = "<[_]>::is_empty")]
-    filters: &'a [PluginRef],
-    #[serde(skip_serializing_if = "<[_]>::is_empty")]
-    transforms: &'a [PluginRef],
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    filters: Vec<PluginRef>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    transforms: Vec<PluginRef>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    metadata: Option<&'a PluginRef>,
+    metadata: Option<PluginRef>,
     #[serde(skip_serializing_if = "Option::is_none")]
     on_fault: Option<OnFault>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -13,6 +13,7 @@ use nix::sys::statvfs::{Statvfs, fstatvfs, statvfs};
 use nix::unistd::{AccessFlags, access};
 use sqlx::SqlitePool;
 use tidegate_base::config;
+use tidegate_base::process::data_dir::create_file;
 
 use super::{DAMAGED_PREFIX, PAGE_BYTES, StoreError, UPGRADE_BACKUP_PREFIX, wal_path};
 
@@ -112,7 +113,7 @@ pub(super) struct HeldReserve {
 
 impl HeldReserve {
     pub(super) fn new(directory: &Path, reserve_bytes: u64) -> Self {
-        let file = File::create(directory.join(START_RESERVE_FILE)).ok();
+        let file = create_file(&directory.join(START_RESERVE_FILE)).ok();
         Self { file, bytes: 0, target_bytes: START_RESERVE_BYTES.min(reserve_bytes / 2) }
     }
 
@@ -142,7 +143,7 @@ impl HeldReserve {
 
 /// Best effort: without the reserve, the next start only fails if the disk is full by then.
 pub(super) fn create_start_reserve(directory: &Path) {
-    if let Ok(file) = File::create(directory.join(START_RESERVE_FILE)) {
+    if let Ok(file) = create_file(&directory.join(START_RESERVE_FILE)) {
         let _ = allocate(&file, START_RESERVE_BYTES.min(available_bytes(directory).unwrap_or(0)));
     }
 }

@@ -10,7 +10,7 @@ use nix::unistd::geteuid;
 use tidegate_admin::monitoring::losses::UnacknowledgedLosses;
 use tidegate_base::config::{Durability, StoreConfig};
 use tidegate_base::digest::sha256_hex;
-use tidegate_base::process::data_dir::{DAMAGE_MARKER_FILE, flush_file};
+use tidegate_base::process::data_dir::{DAMAGE_MARKER_FILE, create_file, flush_file};
 use tidegate_core::App;
 use tidegate_server::access::{KeyKind, SigningKey};
 use tidegate_store::{DiskFault, PreparedRecovery, PreviousRun, RecoverError, Store, StoreError};
@@ -196,7 +196,7 @@ impl Database {
 
     /// Makes the next start recover the database. Returns whether that could be recorded.
     pub(super) fn request_recovery(&self) -> bool {
-        let result = File::create(self.damage_marker());
+        let result = create_file(&self.damage_marker());
         result.inspect_err(|error| tracing::error!(%error, "cannot mark the damaged database for recovery")).is_ok()
     }
 

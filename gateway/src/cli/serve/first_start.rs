@@ -10,6 +10,7 @@ use tidegate_admin::api::tenants::DEFAULT_ADMIN_NAME;
 use tidegate_engine::audit::{self, Actor};
 use tidegate_server::access::accounts::Account;
 use tidegate_server::access::{DEFAULT_TENANT, Roles, generate_password, hash_password};
+use tidegate_store::PreviousRun;
 
 /// The administrator account created on the first start.
 pub(super) struct FirstAdmin {
@@ -19,8 +20,15 @@ pub(super) struct FirstAdmin {
 }
 
 /// Takes the password from `TIDEGATE_ADMIN_PASSWORD`, or generates one.
-pub(super) async fn create_first_admin() -> anyhow::Result<FirstAdmin> {
-    let from_env = std::env::var("TIDEGATE_ADMIN_PASSWORD").ok().filter(|password| !password.is_empty());
+pub(super) async fn create_first_admin(previous_run: PreviousRun) -> anyhow::Result<FirstAdmin> {
+    let mut from_env = std::env::var("TIDEGATE_ADMIN_PASSWORD").ok().filter(|password| !password.is_empty());
+    // The variable stays set in a container, long after the administrator has replaced that password.
+    if matches!(previous_run, PreviousRun::Copy | PreviousRun::Degraded) && from_env.take().is_some() {
+        tracing::warn!(
+            "the database has lost its users; TIDEGATE_ADMIN_PASSWORD is only for a first start, so \
+             the administrator gets a generated password"
+        );
+    }
     let generated = if from_env.is_none() { Some(generate_password()) } else { None };
     let password = from_env.or_else(|| generated.clone()).unwrap_or_default();
     let hash =

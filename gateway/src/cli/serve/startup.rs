@@ -192,7 +192,7 @@ pub(super) async fn start_components(
     routes.load_states(&readers).await?;
     registry.prune_compiled_code().await?;
     let users = load_users(&readers).await?;
-    let first_admin = if users.is_empty() { Some(create_first_admin().await?) } else { None };
+    let first_admin = if users.is_empty() { Some(create_first_admin(previous_run).await?) } else { None };
     let pipeline_limits = PipelineLimits {
         queue_capacity: config.limits.admission,
         frame_bytes: config.limits.frame_bytes,

@@ -10,6 +10,7 @@ use hyper::http::request::Parts;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::json::{InvalidInput, MAX_NAME_CHARS};
+use tidegate_base::secret::text::{SecretKind, find};
 use tidegate_base::spec;
 use tidegate_base::text::shorten;
 use tidegate_core::error::ApiError;
@@ -209,7 +210,7 @@ fn check(source: TomlFile, mut encoded: BTreeMap<String, String>) -> Result<NewR
         let invalid = |reason| InvalidInput::new("files", format!("{reason} '{}'", shorten(&path, MAX_NAME_CHARS)));
         let content = encoded.remove(&path).ok_or_else(|| invalid("lacks"))?;
         let content = STANDARD.decode(content).map_err(|_| invalid("must have Base64 for"))?;
-        if str::from_utf8(&content).is_ok_and(|text| text.lines().any(|line| line.ends_with("PRIVATE KEY-----"))) {
+        if find(&String::from_utf8_lossy(&content)).iter().any(|secret| secret.kind == SecretKind::PrivateKey) {
             return Err(invalid("cannot hold a secret, but has a private key in").into());
         }
         files.insert(path, content.into());

@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde_json::Map;
 use tidegate_base::clock::Clock;
 use tidegate_base::message::Tenant;
+use tidegate_base::secret::text::split_origin;
 use tidegate_base::time::timestamps;
 use tidegate_engine::backlog::{TopicKey, TopicStatistics};
 use tidegate_engine::dead_letters::DeadLetterTotals;
@@ -101,21 +102,13 @@ fn failing_output(output: &Output) -> Option<FailingEndpoint> {
     // A paused output makes no attempts, so its last error may be outdated.
     let settings = Some(output.settings()).filter(|settings| !settings.paused)?;
     let failures = output.status.failures();
-    let address = redact_uri(settings.target.to_redacted_json()["uri"].as_str().unwrap_or_default());
+    let (address, _) = split_origin(settings.target.to_redacted_json()["uri"].as_str().unwrap_or_default());
     let description = format!(
         "{address} since {}: {}",
         timestamps::format_ms(failures.since_ms?),
         failures.last_error.unwrap_or_default()
     );
     Some(FailingEndpoint { topic: output.topic.clone(), consumer: output.consumer.clone(), description })
-}
-
-/// Reduces a URI to its scheme, host and port, which contain no secrets: `mqtts://broker:8883`, or `stream:NAME`.
-fn redact_uri(uri: &str) -> String {
-    let (scheme, rest) = uri.split_at(uri.find("://").map_or(0, |index| index + "://".len()));
-    let authority = rest.split(['/', '?']).next().unwrap_or_default();
-    let host = authority.rsplit('@').next().unwrap_or_default();
-    format!("{scheme}{host}")
 }
 
 fn failing_subscription(subscription: &NgsiSubscription, clock: &Clock) -> Option<FailingEndpoint> {
@@ -131,27 +124,4 @@ fn failing_subscription(subscription: &NgsiSubscription, clock: &Clock) -> Optio
         subscription.topic.name
     );
     is_failing.then(|| FailingEndpoint { topic: subscription.topic.clone(), consumer: CONSUMER.into(), description })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::redact_uri;
-
-    #[test]
-    fn redacted_uri_has_only_scheme_host_and_port() {
-        for (uri, expected) in [
-            ("https://hook.example/secret?key=1", "https://hook.example"),
-            ("http://ann:pw@[::1]:8080", "http://[::1]:8080"),
-            ("mqtts://ann:p@w@broker:8883/plant/1", "mqtts://broker:8883"),
-            ("http://hook?key=a@b", "http://hook"),
-        ] {
-            assert_eq!(redact_uri(uri), expected);
-        }
-    }
-
-    #[test]
-    fn redacted_uri_names_only_the_endpoint() {
-        assert_eq!(redact_uri("mqtts://user:secret@broker:8883/topic?key=secret"), "mqtts://broker:8883");
-        assert_eq!(redact_uri("stream:weather/{source}"), "stream:weather");
-    }
 }

@@ -124,12 +124,13 @@ impl<'a> Plan<'a> {
     async fn new(
         app: &'a AdminState,
         caller: &'a Caller,
-        document: Value,
+        mut document: Value,
         options: ApplyOptions,
         accepted_deletions: Option<ItemNames>,
         compiled_digests: &mut Vec<String>,
     ) -> Result<Self, DocumentError> {
         let mut errors = FieldErrors::default();
+        super::plugin_secrets::move_into_settings(&mut document, &mut errors);
         let mut items = document::split(document, &mut errors);
         for kind in items.keys() {
             let effect = format!("the section [{}]", kind.section().join("."));

@@ -12,8 +12,8 @@ use super::document::{ItemKind, build_section};
 use super::plugins::PluginForm;
 use super::secrets::SecretForm;
 use super::{
-    bridges, destinations, devices, inputs, mqtt_permissions, outputs, plugins, retention, rules, settings, streams,
-    subscriptions, tables, topics, upgrade_defaults,
+    bridges, destinations, devices, inputs, mqtt_permissions, outputs, plugin_secrets, plugins, retention, rules,
+    settings, streams, subscriptions, tables, topics, upgrade_defaults,
 };
 use crate::AdminState;
 
@@ -80,6 +80,9 @@ pub(super) async fn describe(
     match plugin_form {
         PluginForm::Content => upgrade_defaults::add_filter_units(&mut document),
         PluginForm::Digest => upgrade_defaults::remove_for_hash(app, tenant, &mut document),
+    }
+    if secrets == SecretForm::Reference {
+        plugin_secrets::replace_with_references(&mut document);
     }
     Ok(document)
 }

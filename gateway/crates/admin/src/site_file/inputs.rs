@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 use tidegate_base::json::JsonFields;
 use tidegate_base::message::Tenant;
+use tidegate_base::secret::MASK;
+use tidegate_client::target_secrets::redact;
 use tidegate_core::error::ApiError;
 use tidegate_core::gate;
 use tidegate_input::command::InputLoss;
@@ -85,7 +87,7 @@ pub(super) async fn plan(
             spec.decoder = driver.named.clone();
             // The driver would get the asterisks in place of the text.
             let settings: Value = serde_json::from_str(spec.decoder.settings.as_str()).unwrap_or_default();
-            for name in secrets.keys().filter(|name| settings[name] == "***" && !secret_names.contains(name)) {
+            for name in secrets.keys().filter(|name| settings[name] == MASK && !secret_names.contains(name)) {
                 let field = path.join("driver").join("settings").join(name);
                 planner.errors.add(&field, "cannot take a secret, because the driver does not declare it as one");
             }
@@ -271,6 +273,13 @@ pub(super) fn export(
         let mut fields = Value::Object(fields);
         if secrets == SecretForm::Reference {
             replace_secrets(&mut fields, &schema, &["input", &**name], |path| SecretPath::new(path, "").reference());
+            // What remains are the secrets inside other fields, such as a URL.
+            let kind = spec.source.kind().name;
+            if let Some(source) = fields.get_mut(kind) {
+                let complete = source.take();
+                *source = redact(&complete, &Value::Null);
+                SecretPath::new(&["input", name, kind], "").replace_redacted(source, &complete, secrets);
+            }
         }
         for (setting, secret) in &spec.secrets {
             fields["driver"]["secrets"][setting] = match secrets {

@@ -38,6 +38,7 @@ mod outputs;
 mod plan;
 mod planned_plugin;
 mod plugin_refs;
+mod plugin_secrets;
 mod plugins;
 pub(crate) mod queue_policy;
 #[cfg(test)]

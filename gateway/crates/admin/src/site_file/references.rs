@@ -18,8 +18,7 @@ pub fn can_be_reference(path: &[String]) -> bool {
     }
 }
 
-/// Settings are free-form, and the API shows them. A table in them is therefore never replaced by a secret. Those of a
-/// driver travel in `driver.secrets`.
+/// Settings are free-form, so a table in them is never a reference. Their secrets travel in the plugin's `secrets`.
 pub fn is_in_plugin_settings(path: &[&str]) -> bool {
     matches!(
         path,

@@ -91,7 +91,7 @@ fn item_schema(kind: ItemKind, api: &Value) -> Value {
         ItemKind::Bridge => BridgeDefinition::schema().clone(),
         ItemKind::Chart => spec::schema::<ChartSpec>(),
         ItemKind::DeviceSettings => spec::schema::<DeviceSettings>(),
-        ItemKind::Input => input_schema(),
+        ItemKind::Input => tidegate_input::schema(),
         ItemKind::Retention => spec::schema::<RetentionSpec>(),
         ItemKind::Site => spec::schema::<SiteSettings>(),
         ItemKind::Rule => spec::schema::<RuleSpec>(),
@@ -137,14 +137,6 @@ fn inline_reference(keywords: &mut Map<String, Value>, api: &Value) {
     }
 }
 
-fn input_schema() -> Value {
-    let mut schema = tidegate_input::schema();
-    let mut secrets = field("object", "In a site file, the texts of the settings that are given as `***`.");
-    secrets["additionalProperties"] = json!({"type": "string"});
-    schema["properties"]["driver"]["properties"]["secrets"] = secrets;
-    schema
-}
-
 /// Removes the fields that only responses have, and adds those that only site files have.
 fn adapt_fields(keywords: &mut Map<String, Value>) {
     let Some(Value::Object(fields)) = keywords.get_mut("properties") else { return };
@@ -154,6 +146,9 @@ fn adapt_fields(keywords: &mut Map<String, Value>) {
         fields.insert("settingsJson".to_owned(), field("string", description));
         let description = "Selects the built-in plugin, even if an uploaded one has the same name.";
         fields.insert(super::plugin_refs::BUILT_IN_FIELD.to_owned(), field("boolean", description));
+        let mut secrets = field("object", "In a site file, the texts of the settings that are given as `***`.");
+        secrets["additionalProperties"] = json!({"type": "string"});
+        fields.insert("secrets".to_owned(), secrets);
     }
 }
 

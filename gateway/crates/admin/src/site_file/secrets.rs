@@ -5,6 +5,7 @@
 
 use aws_lc_rs::digest::{SHA256, digest};
 use serde_json::{Value, json};
+use tidegate_base::secret::MASK;
 
 /// Too long for anyone to find another item whose name has the same digest.
 const DIGEST_BYTES: usize = 6;
@@ -54,7 +55,12 @@ impl SecretPath {
                     self.join(name).replace_redacted(value, &complete[name.as_str()], form);
                 }
             }
-            Value::String(text) if text == "***" || complete.as_str().is_some_and(|complete| complete != text) => {
+            Value::Array(elements) => {
+                for (index, element) in elements.iter_mut().enumerate() {
+                    self.join(&index.to_string()).replace_redacted(element, &complete[index], form);
+                }
+            }
+            Value::String(text) if text == MASK || complete.as_str().is_some_and(|complete| complete != text) => {
                 *redacted = if form == SecretForm::Plain { complete.clone() } else { self.reference() };
             }
             _ => {}

@@ -27,6 +27,7 @@ use self::wall_clock::{
 };
 use self::wrong_dates::WrongDates;
 use super::time::timestamps;
+use crate::process::data_dir::{create_file, write_options};
 
 /// The file in the data directory that records when the gateway last ran.
 const FILE_NAME: &str = "clock.json";
@@ -77,11 +78,11 @@ impl ClockFile {
     fn write(&self, file: &Path) -> io::Result<()> {
         let json = serde_json::to_vec(self)?;
         let temp_path = file.with_extension("tmp");
-        match File::create(&temp_path).and_then(|temp_file| overwrite(temp_file, &json)) {
+        match create_file(&temp_path).and_then(|temp_file| overwrite(temp_file, &json)) {
             Ok(()) => fs::rename(&temp_path, file),
             // A disk can stay full for weeks. Overwriting is not atomic, but it needs no new block.
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-                overwrite(File::options().write(true).open(file).map_err(|_| error)?, &json)
+                overwrite(write_options().open(file).map_err(|_| error)?, &json)
             }
             Err(error) => Err(error),
         }

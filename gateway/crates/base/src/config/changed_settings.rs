@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::Config;
 use super::allowed_values::{ValueRule, rule_for};
-use crate::secret::REDACTED;
+use crate::secret::{REDACTED, text};
 
 impl Config {
     /// The keys that differ from the defaults of the profile, and the profile unless it is the standard one. Values are
@@ -43,9 +43,10 @@ impl Config {
     }
 }
 
-/// A URL can contain a password.
+/// A URL can contain a password, or a token in place of the user.
 fn without_login(value: Value) -> Value {
-    let has_login = value.as_str().is_some_and(|text| text.contains("://") && text.contains('@'));
+    let url = value.as_str().filter(|text| text.contains("://"));
+    let has_login = url.is_some_and(|url| !url.starts_with(&text::split_origin(url).0) || !text::find(url).is_empty());
     if has_login { REDACTED.into() } else { value }
 }
 

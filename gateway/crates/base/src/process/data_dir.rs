@@ -1,11 +1,11 @@
 //! The data directory: its layout, permissions and lock.
 
-use std::fs::{self, DirBuilder, File, TryLockError};
+use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use nix::unistd::geteuid;
 
 use super::flush::run_with_flush_timeout;
@@ -18,6 +18,8 @@ pub const KEYS_DIR: &str = "keys";
 pub const DAMAGE_MARKER_FILE: &str = "damage-found";
 /// Lists the losses that nobody has acknowledged.
 pub const UNSEEN_LOSSES_FILE: &str = "unseen-losses.txt";
+/// The gateway has no files further down.
+const MAX_DEPTH: usize = 3;
 
 /// Locks the data directory for this process, creating it if necessary. Returns `None` if another process holds the
 /// lock.
@@ -31,9 +33,11 @@ pub fn lock(data_dir: &Path) -> anyhow::Result<Option<File>> {
              owner, with mode 700"
         );
     }
+    refuse_foreign_links(data_dir)?;
     let path = data_dir.join("lock");
+    ensure!(!path.is_symlink(), "{} is a symbolic link; remove it", path.display());
     // A read-only disk must not prevent the degraded mode, and the lock works with any descriptor.
-    let file = File::create(&path)
+    let file = create_file(&path)
         .or_else(|error| if error.kind() == io::ErrorKind::ReadOnlyFilesystem { File::open(&path) } else { Err(error) })
         .with_context(|| format!("cannot write to {}", describe_data_dir(data_dir)))?;
     match file.try_lock() {
@@ -43,6 +47,39 @@ pub fn lock(data_dir: &Path) -> anyhow::Result<Option<File>> {
             Err(error).with_context(|| format!("cannot lock {}", describe_data_dir(data_dir)))
         }
     }
+}
+
+/// Keeps root from following a link with which another user could reach a file that is not theirs. SQLite follows links,
+/// so opening our own files with [`write_options`] is not enough.
+pub fn refuse_foreign_links(data_dir: &Path) -> anyhow::Result<()> {
+    let link = geteuid().is_root().then(|| find_foreign_link(data_dir, MAX_DEPTH)).flatten();
+    let Some(link) = link else { return Ok(()) };
+    anyhow::bail!("{} is another user's symbolic link to a file that this user does not own; remove it", link.display())
+}
+
+fn find_foreign_link(directory: &Path, depth: usize) -> Option<PathBuf> {
+    let depth = depth.checked_sub(1)?;
+    fs::read_dir(directory).ok()?.flatten().find_map(|entry| {
+        let path = entry.path();
+        let link = entry.metadata().ok().filter(|metadata| metadata.is_symlink() && metadata.uid() != 0);
+        if link.is_some_and(|link| !fs::metadata(&path).is_ok_and(|target| target.uid() == link.uid())) {
+            return Some(path);
+        }
+        find_foreign_link(&path, depth)
+    })
+}
+
+/// The options for writing a file in the data directory: a new one gets mode 600, and a symbolic link is not followed.
+#[must_use]
+pub fn write_options() -> OpenOptions {
+    let mut options = File::options();
+    options.write(true).mode(0o600).custom_flags(libc::O_NOFOLLOW);
+    options
+}
+
+/// Like [`File::create`], with [`write_options`].
+pub fn create_file(path: &Path) -> io::Result<File> {
+    write_options().create(true).truncate(true).open(path)
 }
 
 /// Creates a directory and its missing parents with mode 700, since they hold messages, password hashes and keys. The
@@ -106,9 +143,36 @@ pub fn describe_data_dir(data_dir: &Path) -> String {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
-    use std::os::unix::fs::{PermissionsExt as _, chown};
+    use std::os::unix::fs::{PermissionsExt as _, chown, lchown, symlink};
 
     use super::*;
+
+    #[test]
+    fn a_link_in_place_of_a_file_is_not_followed() {
+        let dir = tempfile::tempdir().unwrap();
+        let (link, target) = (dir.path().join("lock"), dir.path().join("target"));
+        fs::write(&target, "kept").unwrap();
+        symlink(&target, &link).unwrap();
+        assert!(lock(dir.path()).unwrap_err().to_string().ends_with("lock is a symbolic link; remove it"));
+        assert_eq!(create_file(&link).unwrap_err().raw_os_error(), Some(libc::ELOOP));
+        assert_eq!(fs::read_to_string(target).unwrap(), "kept");
+    }
+
+    #[test]
+    fn root_follows_the_link_of_another_user_only_to_a_file_of_that_user() {
+        let dir = tempfile::tempdir().unwrap();
+        let (link, target) = (dir.path().join("keys/login.key"), dir.path().join("target"));
+        fs::create_dir(dir.path().join("keys")).unwrap();
+        fs::write(&target, "").unwrap();
+        symlink(&target, &link).unwrap();
+        assert!(lock(dir.path()).is_ok());
+        // Only root can change the owner.
+        if lchown(&link, Some(12_345), None).is_ok() {
+            assert!(lock(dir.path()).unwrap_err().to_string().contains("login.key is another user's symbolic link"));
+            chown(&target, Some(12_345), None).unwrap();
+            assert!(lock(dir.path()).is_ok());
+        }
+    }
 
     #[test]
     fn detects_unsafe_mode_and_owner() {

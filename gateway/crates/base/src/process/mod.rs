@@ -9,3 +9,4 @@ pub mod flush;
 pub mod machine;
 pub mod memory;
 pub mod supervisor;
+pub mod temp_paths;

@@ -12,17 +12,13 @@ use parking_lot::Mutex;
 
 use super::log_escaping::escape;
 use crate::message::Tenant;
+use crate::secret::names::possible_secret_start;
 
 /// Maximum length of a client id, topic or payload in an example.
 const MAX_EXAMPLE_CHARS: usize = 64;
 /// How much of a payload is needed for an example, including enough to recognise a secret that starts near its end.
 pub const EXAMPLE_BYTES: usize = 96;
 const MAX_EXPLANATION_CHARS: usize = 400;
-/// A secret may follow one of these strings, matched case-insensitively. `eyj` starts a JSON Web Token.
-const SECRET_MARKERS: [&str; 11] =
-    ["bearer", "pass", "pwd", "psk", "secret", "token", "key", "auth", "cred", "://", "eyj"];
-/// A run of at least this length that mixes letters and digits is treated as a key.
-const MIN_KEY_CHARS: usize = 16;
 
 type Summaries = HashMap<(Option<Tenant>, RefusalReason), RefusalSummary>;
 
@@ -153,9 +149,12 @@ impl RefusedPublication<'_> {
         // The topic can reveal that the payload is a secret, as in `wifi/password`. SmartREST row 70 holds a device's
         // credentials.
         let payload = String::from_utf8_lossy(self.payload);
-        let topic_secret = secret_start(self.topic);
-        let payload_secret =
-            if topic_secret.is_some() || payload.starts_with("70,") { Some(0) } else { secret_start(&payload) };
+        let topic_secret = possible_secret_start(self.topic);
+        let payload_secret = if topic_secret.is_some() || payload.starts_with("70,") {
+            Some(0)
+        } else {
+            possible_secret_start(&payload)
+        };
         // Error messages quote parts of the topic or payload, except the one for a full topic, which quotes only names.
         let quotes_secret = payload_secret.is_some() && self.reason != RefusalReason::TopicFull;
         let explanation_secret = self.explanation.find(['\'', '"']).filter(|_| quotes_secret);
@@ -172,17 +171,6 @@ impl RefusedPublication<'_> {
 /// All refusal summaries since startup, in no particular order.
 pub fn refusal_summaries() -> Vec<RefusalSummary> {
     SUMMARIES.lock().values().cloned().collect()
-}
-
-/// The offset from which `text` may hold a secret.
-fn secret_start(text: &str) -> Option<usize> {
-    let lowercase = text.to_ascii_lowercase();
-    let marker_ends = SECRET_MARKERS.iter().filter_map(|marker| Some(lowercase.find(marker)? + marker.len()));
-    let is_key = |word: &&str| {
-        word.len() >= MIN_KEY_CHARS && word.contains(|c: char| c.is_ascii_digit()) && word.contains(char::is_alphabetic)
-    };
-    let key_start = text.split(|c: char| !c.is_ascii_alphanumeric()).find(is_key).and_then(|word| text.find(word));
-    marker_ends.chain(key_start).min()
 }
 
 /// The start of `text`, escaped: at most `max_chars` characters, and nothing from the offset `secret` on.

@@ -222,7 +222,7 @@ impl BridgeDefinition {
 
     /// The fields for a response, with `***` in place of each secret.
     pub fn redacted_fields(&self) -> Value {
-        target_secrets::redact(self.fields.clone(), Self::schema())
+        target_secrets::redact(&self.fields, Self::schema())
     }
 
     /// Checks that the bridge fits with the tenant's `bridges`, where it replaces the one of its name.

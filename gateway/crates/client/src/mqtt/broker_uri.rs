@@ -8,6 +8,7 @@ use rustls::pki_types::ServerName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::json::InvalidInput;
+use tidegate_base::secret::text;
 
 use super::login_options::{LoginFields, LoginOptions, check_mqtt_string};
 pub use super::strings::MAX_STRING_BYTES;
@@ -218,27 +219,12 @@ impl MqttAddress {
             };
         Err(InvalidInput::new("uri", reason))
     }
-
-    /// The original URI, including the password.
-    pub fn unredacted(&self) -> &str {
-        &self.uri
-    }
 }
 
 /// Redacts the password.
 impl fmt::Display for MqttAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let redacted_parts = self.login.password.is_some().then(|| {
-            let (scheme, rest) = self.uri.split_once("://")?;
-            let (login, _) = rest.split('/').next()?.rsplit_once('@')?;
-            // The password may come from a separate field.
-            let (user, _) = login.split_once(':').filter(|(_, password)| !password.is_empty())?;
-            Some((scheme, user, &rest[login.len()..]))
-        });
-        match redacted_parts.flatten() {
-            Some((scheme, user, rest)) => write!(f, "{scheme}://{user}:***{rest}"),
-            None => f.write_str(&self.uri),
-        }
+        f.write_str(&text::mask(&self.uri))
     }
 }
 
@@ -364,7 +350,7 @@ mod tests {
             ("mqtt://:p@h/t", "mqtt://:***@h/t"),
         ] {
             let address = parse(uri).unwrap();
-            assert_eq!((&*address.to_string(), address.unredacted()), (shown, uri));
+            assert_eq!(address.to_string(), shown);
             assert_eq!(format!("{address:?}"), format!("{shown} (mqtt5.0, QoS 1)"));
         }
     }

@@ -13,6 +13,7 @@ use sqlx::SqlitePool;
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
 use tidegate_base::message::Tenant;
+use tidegate_base::secret::names::is_secret_name;
 use tokio::runtime::Handle;
 
 use super::hierarchy::InventoryIndex;
@@ -33,21 +34,6 @@ const INTERNAL_FIELDS: [&str; 6] =
 /// The prefixes of more such fields. Configurations and remote access can also contain passwords.
 const INTERNAL_PREFIXES: [&str; 6] =
     ["tidegate_", "com_cumulocity_", "c8y_Is", "c8y_Supported", "c8y_Configuration", "c8y_RemoteAccess"];
-/// A field at any depth is left out if its name has one of these, ignoring case and punctuation.
-const SECRET_WORDS: [&str; 12] = [
-    "password",
-    "passwd",
-    "passphrase",
-    "secret",
-    "token",
-    "credential",
-    "apikey",
-    "appkey",
-    "appskey",
-    "nwkskey",
-    "accesskey",
-    "privatekey",
-];
 /// The fields of `c8y_Hardware` that are also attributes of their own. Discovery writes them.
 const HARDWARE_FIELDS: [&str; 2] = ["manufacturer", "model"];
 
@@ -153,7 +139,7 @@ fn render(object: &str) -> Result<String, InvalidInput> {
 
 fn write_public_fields(fields: &[(Cow<'_, str>, &str)], out: &mut Vec<u8>) -> Result<(), InvalidInput> {
     out.push(b'{');
-    for (index, (name, raw)) in fields.iter().filter(|(name, _)| !is_secret(name)).enumerate() {
+    for (index, (name, raw)) in fields.iter().filter(|(name, _)| !is_secret_name(name)).enumerate() {
         if index > 0 {
             out.push(b',');
         }
@@ -192,12 +178,6 @@ fn write_public_value(raw: &str, out: &mut Vec<u8>) -> Result<(), InvalidInput> 
 
 fn is_internal(name: &str) -> bool {
     INTERNAL_FIELDS.contains(&name) || INTERNAL_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
-}
-
-fn is_secret(name: &str) -> bool {
-    let letters: String = name.chars().filter(char::is_ascii_alphabetic).collect();
-    let letters = letters.to_ascii_lowercase();
-    SECRET_WORDS.iter().any(|word| letters.contains(word))
 }
 
 #[cfg(test)]

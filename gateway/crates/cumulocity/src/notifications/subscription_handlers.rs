@@ -143,7 +143,8 @@ impl NewSubscription {
         let body = read_body(app, &headers, body, app.body_limit()).await?;
         let body = app.json_trees.admit(body).await?;
         reject_duplicate_fields(&body, &json_limits(&app.config))?;
-        let (subscription, extension) = Subscription::parse_with(&body, check_name)?;
+        let (subscription, mut extension) = Subscription::parse_with(&body, check_name)?;
+        extension.keep_secrets(None)?;
         Ok(Self { subscription, extension, headers })
     }
 
@@ -242,7 +243,8 @@ async fn update(
     output_powers::check_subscription_change(&app, &caller.principal, &old.subscription, old.non_persistent)?;
     let orphaned_state = parse_discard_state(&uri)?;
     reject_duplicate_fields(&body, &json_limits(&app.config))?;
-    let (subscription, extension) = old.parse_update(&body, tenant.as_str())?;
+    let (subscription, mut extension) = old.parse_update(&body, tenant.as_str())?;
+    extension.keep_secrets(app.routes.get(tenant, old.id).as_ref().map(|route| &route.extension))?;
     filter_units::check_request(&app, tenant, &subscription, &extension.filters, "tidegate.filters").await?;
     let extension = subscription_changes::update(&app, tenant, subscription.clone(), extension, orphaned_state).await?;
     Ok(read_response(&headers, "subscription", render(&app, &caller, &subscription, &extension).into_bytes()))

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use tidegate_base::secret::MASK;
 use tidegate_base::text::shorten;
-use tidegate_client::target_secrets::REDACTED;
 
 use crate::redaction::hide_texts;
 use crate::subscription_extension::{CanarySpec, PluginRef, SubscriptionExtension};
@@ -42,7 +42,7 @@ impl View {
     /// Adds a field of which an entry says only that it has changed.
     pub fn with_secret(mut self, name: &str, secret: impl Into<Value>) -> Self {
         self.complete[name] = secret.into();
-        self.shown[name] = REDACTED.into();
+        self.shown[name] = MASK.into();
         self
     }
 
@@ -153,7 +153,7 @@ impl<'a> ViewField<'a> {
     fn to_shown(self) -> Value {
         match (self.complete, self.shown) {
             (Value::Null, _) => Value::Null,
-            (_, Value::Null) => REDACTED.into(),
+            (_, Value::Null) => MASK.into(),
             (_, shown) => shown.clone(),
         }
     }

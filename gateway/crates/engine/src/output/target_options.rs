@@ -8,6 +8,7 @@ use std::sync::Arc;
 use hyper::header::HeaderValue;
 use serde_json::{Value, json};
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
+use tidegate_base::secret::MASK;
 use tidegate_client::endpoint::RemoteEndpoint;
 use tidegate_client::field_checks::parse_headers;
 use tidegate_client::secret_filter::SecretFilter;
@@ -136,11 +137,12 @@ impl OutputTarget {
             ));
         }
         let mut update = to_value(object)?;
+        let keeps_token = update["token"] == MASK;
+        let restored_field = target_secrets::restore(&mut update, &self.stored, &kind.schema)?;
         // Another path on the same host can belong to another account, as the topics of ntfy do.
-        if update["token"] == target_secrets::REDACTED && update["uri"] != self.stored["uri"] {
+        if keeps_token && update["uri"] != self.stored["uri"] {
             return Err(InvalidInput::new("token", "cannot be kept when the uri changes; give it again"));
         }
-        let restored_field = target_secrets::restore(&mut update, &self.stored, &kind.schema)?;
         series_fields::inherit(&mut update, &self.stored);
         let expands_placeholders = self.expands_placeholders || update["uri"] != self.stored["uri"];
         let target = Self::parse_stored(&update.to_string(), expands_placeholders, limits)?;
@@ -180,11 +182,7 @@ impl OutputTarget {
     /// Serializes the target for clients, with `***` in place of each secret.
     #[must_use]
     pub fn to_redacted_json(&self) -> Value {
-        let mut target = target_secrets::redact(self.stored.clone(), &self.kind.schema);
-        if let Some(uri) = self.destination.redacted_uri() {
-            target["uri"] = uri.into();
-        }
-        target
+        target_secrets::redact(&self.stored, &self.kind.schema)
     }
 
     /// The endpoint that the target connects to.
@@ -230,6 +228,20 @@ mod tests {
         let shown =
             json!({"uri": "mqtt://u:***@h/t", "headers": {"X-Site": "***"}, "mqttVersion": "mqtt3.1.1", "qos": 0});
         assert_eq!(reparsed.to_redacted_json(), shown);
+    }
+
+    #[test]
+    fn a_secret_inside_a_field_is_hidden_and_kept_for_the_same_host() {
+        let target = |host: &str, query: &str| json!({"uri": format!("https://{host}/write?{query}"), "headers": {}});
+        let stored = parse(&target("a.example", "db=one&p=s3cret").to_string()).unwrap();
+        assert_eq!(stored.to_redacted_json(), target("a.example", "db=one&p=***"));
+        let update = |target: Value| {
+            let updated = stored.parse_update(&target.to_string(), &JsonLimits::default());
+            updated.map(|updated| updated.stored).map_err(|error| error.to_string())
+        };
+        assert_eq!(update(target("a.example", "p=***&db=two")), Ok(target("a.example", "p=s3cret&db=two")));
+        assert!(update(target("b.example", "db=one&p=***")).unwrap_err().starts_with("uri: cannot keep its secret"));
+        assert!(parse(&stored.to_redacted_json().to_string()).unwrap_err().starts_with("uri: has ***"));
     }
 
     #[test]

@@ -1,11 +1,15 @@
 //! The cells of a CSV response.
 //!
-//! As in InfluxDB, a text that looks like a spreadsheet's formula stays as it is. Clients read the cells as data, and
-//! would take an added apostrophe for a part of the text.
+//! Unlike in InfluxDB, a text that a spreadsheet would run as a formula gets an apostrophe, because a device may have
+//! chosen it.
+
+use tidegate_base::text::csv::escape_formulas;
 
 use crate::value::Value;
 
 pub(super) fn write_text(text: &str, out: &mut Vec<u8>) {
+    // A tag or a text such as `-5` is harmless, and clients may read it as a number.
+    let text = if text.parse::<f64>().is_ok() { text.into() } else { escape_formulas(text) };
     if text.contains([',', '"', '\r', '\n']) || text.starts_with(char::is_whitespace) || text == "\\." {
         out.push(b'"');
         out.extend(text.replace('"', "\"\"").as_bytes());
@@ -45,4 +49,20 @@ pub(crate) fn series_key(measurement: &str, tags: &[(&str, &str)]) -> String {
         push_escaped(value, ", =", &mut out);
     }
     out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_text_is_never_a_formula() {
+        for (text, cell) in
+            [("=1+1", "'=1+1"), ("@a,b", "\"'@a,b\""), ("a;-b", "a;'-b"), ("-5.5", "-5.5"), ("a=b", "a=b")]
+        {
+            let mut out = Vec::new();
+            write_value(&Value::String(text.into()), &mut out);
+            assert_eq!(String::from_utf8_lossy(&out), cell);
+        }
+    }
 }

@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 use serde_json::{Value, json};
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
 use tidegate_base::spec;
+use tidegate_client::target_secrets::redact;
 use tidegate_engine::audit::View;
 use tidegate_engine::subscription_extension::PluginRef;
 
@@ -63,9 +64,10 @@ impl InputSpec {
         if let (None, Some(previous)) = (fields.get("enabled"), previous) {
             spec.enabled = previous.enabled;
         }
-        let previous = previous.map(|previous| &*previous.source);
-        let resolved = spec.source.resolve(&SourceRequest { origin, filter: &spec.topic, previous });
+        let previous_source = previous.map(|previous| &*previous.source);
+        let resolved = spec.source.resolve(&SourceRequest { origin, filter: &spec.topic, previous: previous_source });
         let secret = resolved.map_err(|error| error.within(spec.source.kind().name))?;
+        spec.keep_plugin_secrets(previous)?;
         spec.check()?;
         Ok((spec, secret))
     }
@@ -102,6 +104,10 @@ impl InputSpec {
     pub fn to_response(&self, address: &InputAddress<'_>) -> Value {
         let mut fields = self.fields_with_source(self.source.to_response(address));
         retain_readable(&mut fields, &SCHEMA);
+        let kind = self.source.kind();
+        if let Some(source) = fields.get_mut(kind.name) {
+            *source = redact(source, &kind.schema);
+        }
         fields
     }
 

@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 
 use tidegate_base::json::{self, InvalidInput, for_each_field, is_null, write_field, write_string_field};
-use tidegate_client::target_secrets::{REDACTED, no_stored_secret};
+use tidegate_base::secret::MASK;
+use tidegate_client::target_secrets::no_stored_secret;
 use tidegate_engine::subscription_extension::PluginSettings;
 
 use super::InputSpec;
@@ -25,7 +26,7 @@ pub fn mask_settings<'a>(
     // Settings that are not an object have no secrets.
     let _ = for_each_field(settings.as_str(), |name, raw| {
         if names.iter().any(|secret| *secret == name) && !is_null(raw) {
-            write_string_field(&name, REDACTED, &mut masked);
+            write_string_field(&name, MASK, &mut masked);
             replaced.insert(name.into_owned(), raw);
         } else {
             write_field(&name, raw, &mut masked);
@@ -40,6 +41,17 @@ pub fn mask_settings<'a>(
 }
 
 impl InputSpec {
+    /// Keeps the secrets that the plugin does not declare, but that responses hide all the same.
+    pub(super) fn keep_plugin_secrets(&mut self, previous: Option<&Self>) -> Result<(), InvalidInput> {
+        if !self.source.has_driver() {
+            return self.decoder.keep_secrets(previous.map(|previous| &previous.decoder), "decoder");
+        }
+        let same_peer = previous.filter(|previous| !self.source.differs_from(&*previous.source));
+        // A `***` that remains may stand for a declared secret. Only the loaded driver knows.
+        let _ = self.decoder.keep_secrets(same_peer.map(|previous| &previous.decoder), "driver");
+        Ok(())
+    }
+
     /// Moves the `declared` settings to `secrets`, unless a site has already put them there. For `***`, it keeps the
     /// secret of `previous`.
     pub fn separate_secrets(&mut self, declared: &[String], previous: Option<&Self>) -> Result<(), InvalidInput> {
@@ -49,7 +61,7 @@ impl InputSpec {
             let field = format!("driver.settings.{name}");
             let secret = match (supplied.remove(&name), json::string(raw, &field)) {
                 (Some(secret), _) => secret,
-                (None, Ok(text)) if text == REDACTED => self.kept_secret(&name, &field, previous)?,
+                (None, Ok(text)) if text == MASK => self.kept_secret(&name, &field, previous)?,
                 (None, Ok(text)) => text.into_owned(),
                 (None, Err(_)) => return Err(InvalidInput::new(&field, explain_missing_text(raw))),
             };
@@ -59,7 +71,7 @@ impl InputSpec {
             self.secrets.insert(name, secret);
         }
         if let Some(name) = declared.iter().find(|name| supplied.contains_key(*name)) {
-            let reason = format!("needs {name} = \"{REDACTED}\" in the driver's settings");
+            let reason = format!("needs {name} = \"{MASK}\" in the driver's settings");
             return Err(InvalidInput::new(&format!("driver.secrets.{name}"), reason));
         }
         self.decoder.settings = masked;

@@ -59,8 +59,10 @@ pub(crate) async fn create(
         Some(Value::String(id)) if is_uri(&id) => id,
         Some(_) => return Err(Error::bad_request("id: must be a URI, such as urn:ngsi-ld:Subscription:1")),
     };
-    let extension = SubscriptionExtension::from_request(&document.text)?;
+    let mut extension = SubscriptionExtension::from_request(&document.text)?;
+    extension.keep_secrets(None)?;
     fields.remove("tidegate");
+    secrets::keep_secrets(&mut fields, &Map::new())?;
     let implicit_context_id = implicit_id(&document.context, &document.context_json)?;
     let context = match &implicit_context_id {
         Some(id) => Arc::new(document.context.with_url(&format!("{}{}{id}", caller.base_url, registry::PATH))),
@@ -192,11 +194,15 @@ pub(crate) async fn update(
     if patch.remove("id").is_some_and(|new_id| new_id != *id) {
         return Err(Error::bad_request("id: cannot be changed"));
     }
-    let extension =
+    let mut extension =
         patch.remove("tidegate").map(|_| SubscriptionExtension::from_request(&document.text)).transpose()?;
+    if let Some(extension) = &mut extension {
+        let active = app.routes.get(&caller.tenant, subscription.row_id);
+        extension.keep_secrets(active.as_ref().map(|route| &route.extension))?;
+    }
     let old = subscription.settings();
     let subscriber = subscriber_after_change(&app, &caller, &old).await?;
-    restore_uri(&mut patch, &old);
+    secrets::keep_secrets(&mut patch, &old.fields)?;
     check_query(&mut patch, &document.context, &old)?;
     let changes_expiry = patch.contains_key("expiresAt");
     let mut fields = old.fields.clone();
@@ -462,16 +468,6 @@ fn extension_json(extension: &SubscriptionExtension) -> String {
     serde_json::to_string(extension).expect("invariant: an extension serializes")
 }
 
-/// Restores the password in the endpoint URI if the client sends back the masked URI from a GET.
-fn restore_uri(patch: &mut Map<String, Value>, old: &SubscriptionSettings) {
-    let uri = patch.get_mut("notification").and_then(|notification| notification.pointer_mut("/endpoint/uri"));
-    if let (Some(uri), EndpointAddress::Mqtt(address)) = (uri, &old.spec.endpoint.address)
-        && *uri == address.to_string()
-    {
-        *uri = address.unredacted().into();
-    }
-}
-
 /// Renders a subscription for a response, in the terms of `context`.
 fn render(
     app: &NgsiApp,
@@ -496,16 +492,14 @@ fn render(
     rendered.insert("jsonldContext".to_owned(), settings.notification_context.reference().into());
     if let Some(Value::Object(notification)) = rendered.get_mut("notification") {
         subscription.status().write_fields(notification);
-        if let EndpointAddress::Mqtt(address) = &settings.spec.endpoint.address {
-            notification["endpoint"]["uri"] = address.to_string().into();
-        }
     }
+    secrets::mask_secrets(&mut rendered);
     let route = app.routes.get(&subscription.topic.tenant, subscription.row_id);
     if let Some(extension) = route.as_ref().and_then(|route| route.extension.to_json()) {
         rendered.insert("tidegate".to_owned(), serde_json::to_value(extension).unwrap_or_default());
     }
     if !caller.may_write() {
-        secrets::mask_secrets(&mut rendered);
+        secrets::mask_for_reader(&mut rendered);
     }
     if with_system_times {
         rendered.insert("createdAt".to_owned(), timestamps::format_ms(subscription.created_ms).into());
@@ -518,7 +512,7 @@ fn render(
 
 fn audit_view(fields: &Map<String, Value>, route: Option<&SubscriptionRoute>) -> View {
     let mut masked = fields.clone();
-    secrets::mask_secrets(&mut masked);
+    secrets::mask_for_reader(&mut masked);
     let view = View::redacted(fields.clone().into(), masked.into());
     match route {
         Some(route) => view.with_extension(&route.extension),

@@ -8,7 +8,7 @@ use std::io::{self, BufWriter, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::time::SystemTime;
 
-use tidegate_base::process::data_dir::flush_file;
+use tidegate_base::process::data_dir::{create_file, flush_file, write_options};
 use tidegate_base::process::fault_points;
 use tidegate_base::process::flush::run_with_flush_timeout;
 
@@ -36,7 +36,7 @@ impl DiskOverlay {
         fault_points::disk_write()?;
         fault_points::disk_flush()?;
         let path = directory.join(PROBE_FILE);
-        let written = File::create(&path).and_then(|mut probe| {
+        let written = create_file(&path).and_then(|mut probe| {
             probe.write_all(&[0; PROBE_BYTES])?;
             probe.sync_all()
         });
@@ -65,7 +65,7 @@ impl DiskOverlay {
         let temp_path = with_suffix(&self.wal.path, ".new");
         let saved = (|| {
             let mode = fs::metadata(&self.database.path)?.mode();
-            let file = File::options().write(true).create(true).truncate(true).mode(mode).open(&temp_path)?;
+            let file = write_options().create(true).truncate(true).mode(mode).open(&temp_path)?;
             let mut output = BufWriter::new(file);
             let pages = database.blocks.iter().map(|(number, block)| (*number as u32 + 1, &block[..]));
             write_single_commit(&mut output, pages, (database.len / PAGE_BYTES) as u32)?;

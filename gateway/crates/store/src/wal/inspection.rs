@@ -8,12 +8,13 @@
 //! rewrites the last commit. A checkpoint alone would not do: a power cut during it would leave half of that commit in
 //! the database file.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
+use tidegate_base::process::data_dir::write_options;
 use tidegate_base::process::flush::run_with_flush_timeout;
 
 use super::format::{
@@ -98,7 +99,7 @@ impl WalInspection {
     /// After a failed fsync, Linux keeps the pages in its cache but marks them clean, so no later fsync writes them.
     /// The WAL then looks complete but has a hole on disk, and a power cut would lose every commit after the hole.
     pub(crate) fn rewrite(&self, database: &Path, only_last_commit: bool) -> io::Result<()> {
-        let wal = OpenOptions::new().read(true).write(true).open(wal_path(database))?;
+        let wal = write_options().read(true).open(wal_path(database))?;
         let mut frame = vec![0; FRAME_BYTES as usize];
         let frames = self.frame_range(only_last_commit);
         for number in frames.clone() {

@@ -79,7 +79,7 @@ pub struct OutputResponse {
     pub non_persistent: bool,
     #[schemars(extend("format" = "date-time"))]
     creation_time: String,
-    /// Header values, the other secrets and the password in an MQTT URI are shown as `***`.
+    /// Header values and the other secrets, also those inside a URI, are shown as `***`.
     #[schemars(extend("$ref" = "#/components/schemas/PushTarget"))]
     pub push: Value,
     /// Whether the consumer only collects messages until it is resumed.
@@ -122,7 +122,7 @@ impl OutputResponse {
         let failures = output.status.failures();
         let settings = output.settings();
         let totals = output.dead_letters.totals();
-        let queue = OutputQueueSpec::of(app, output);
+        let queue = OutputQueueSpec::of(app, output).map(OutputQueueSpec::masked);
         let owner = DataOwner::Receiver(&output.topic, &output.consumer);
         let visible = |error: String| owner.visible_error(app, &caller.principal, error);
         Self {

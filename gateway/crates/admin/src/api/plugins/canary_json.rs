@@ -55,7 +55,7 @@ pub struct Canary {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub version: Option<u32>,
-    /// The plugin settings, exactly as they were sent.
+    /// The plugin settings, as they were sent, but with `***` in place of secrets.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<Value>")]
     settings: Option<PluginSettings>,
@@ -196,7 +196,7 @@ impl CanaryView<'_> {
         Canary {
             plugin: Some(named.plugin.clone()),
             version: named.version,
-            settings: Some(named.settings.clone()),
+            settings: Some(named.settings.masked()),
             share: Some(*share),
             place: Some(place.to_string()),
             since: Some(timestamps::format_ms(*since_ms)),

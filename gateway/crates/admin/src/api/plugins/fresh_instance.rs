@@ -11,6 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::json;
 use serde_json::value::RawValue;
 use tidegate_base::message::{Message, SourceId};
+use tidegate_base::secret::settings;
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::parse_flag;
 use tidegate_plugin::{
@@ -172,7 +173,7 @@ impl<'a> FreshInstance<'a> {
             plugin: id.name.to_string(),
             version: id.tenant.as_ref().map(|_| id.version),
             world: world.into(),
-            settings: matches!(trial.outcome, Ok(Verdict::Drop)).then(|| self.instance.settings().to_owned()),
+            settings: matches!(trial.outcome, Ok(Verdict::Drop)).then(|| settings::mask(self.instance.settings())),
             canary: self.is_canary,
         };
         let step = ExplainedStep { called, outcome: TrialOutcome::from_trial(&trial, world) };

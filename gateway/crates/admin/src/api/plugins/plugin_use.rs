@@ -14,7 +14,7 @@ pub struct PluginUse {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub version: Option<u32>,
-    /// The plugin settings, exactly as they were sent.
+    /// The plugin settings, as they were sent, but with `***` in place of secrets.
     #[serde(default)]
     #[schemars(with = "Value")]
     pub settings: PluginSettings,
@@ -22,7 +22,7 @@ pub struct PluginUse {
 
 impl From<&PluginRef> for PluginUse {
     fn from(reference: &PluginRef) -> Self {
-        let PluginRef { plugin, version, settings } = reference.clone();
+        let PluginRef { plugin, version, settings } = reference.masked();
         Self { plugin, version, settings }
     }
 }

@@ -25,6 +25,7 @@ use tidegate_core::subscriptions::errors::not_found;
 use tidegate_core::subscriptions::lookup;
 use tidegate_cumulocity::notifications::sample_messages::newest_matching;
 use tidegate_engine::plugin_registry::{EMPTY_SETTINGS, RegistryError};
+use tidegate_engine::subscription_extension::PluginSettings;
 use tidegate_plugin::{Plugin, PluginError, TrialRunner, World};
 use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
@@ -327,8 +328,11 @@ async fn load_raw_messages(app: &AdminState, caller: &Caller, fields: &JsonField
         }
     };
     let default_settings = spec.map_or(EMPTY_SETTINGS, |spec| spec.decoder.settings.as_str());
-    let settings = fields.get("settings").unwrap_or(default_settings).to_owned();
-    Ok(TrialSpec { samples, settings, decoder, with_bodies: false })
+    let mut settings = PluginSettings::new(fields.get("settings").unwrap_or(default_settings))?;
+    if let Some(spec) = spec {
+        settings.keep_secrets(Some(&spec.decoder.settings))?;
+    }
+    Ok(TrialSpec { samples, settings: settings.as_str().to_owned(), decoder, with_bodies: false })
 }
 
 fn reject_fields(fields: &JsonFields<'_>, names: &[&str], reason: &str) -> Result<(), InvalidInput> {

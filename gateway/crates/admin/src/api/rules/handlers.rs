@@ -14,6 +14,7 @@ use tidegate_core::gate;
 use tidegate_core::paging::PageRequest;
 use tidegate_core::parameters::{parse_flag, reject_unknown_parameters};
 use tidegate_engine::audit;
+use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
 use tidegate_plugin::World;
 use tidegate_rules::runtime::{RuleEdit, RuleStatus};
@@ -29,7 +30,7 @@ use tidegate_server::http::routes::HttpRoute;
 use super::range_checks::ValueRanges;
 use super::units::UnitResolver;
 use super::validation::{
-    Candidate, PlannedCommands, RuleValidator, check_location, is_changed, parse_rule, parse_settings,
+    Candidate, PlannedCommands, RuleValidator, check_location, is_changed, parse_edit, parse_settings,
 };
 use super::{RESPONSE_FIELDS, ROLE, RULES_PATH, SITE_SETTINGS_PATH, TAG, no_such_rule, with_field_errors};
 use crate::api::support::pagination::{page_response, paginate, raw_json};
@@ -100,7 +101,7 @@ impl RuleResponse {
         let rule = app.rules.get_compiled(&caller.principal.tenant, name);
         status.runnable = rule.is_some_and(|rule| may_run(app, &caller.principal, &rule));
         let url = format!("{}{RULES_PATH}/{name}", caller.base_url);
-        Self { name: name.to_owned(), url, spec: Some(spec.clone()), status, warnings: None }
+        Self { name: name.to_owned(), url, spec: Some(masked(spec)), status, warnings: None }
     }
 }
 
@@ -123,6 +124,12 @@ pub(crate) fn routes() -> Vec<AdminRoute> {
 pub(super) fn rule_name() -> Parameter {
     let name = json!({"type": "string", "pattern": "^[A-Za-z0-9_-]{1,64}$"});
     Parameter::path("name", "The name of the rule.").schema(name)
+}
+
+fn masked(spec: &RuleSpec) -> RuleSpec {
+    let mut shown = spec.clone();
+    shown.plugin = spec.plugin.as_ref().map(PluginRef::masked);
+    shown
 }
 
 fn to_text(caller: &Caller, value: &impl Serialize) -> String {
@@ -153,7 +160,9 @@ async fn list(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Resu
         rules.retain(|(name, _)| names.contains(&**name));
     }
     if let Some(search) = parameter(&query, "search").filter(|search| !search.is_empty()).map(str::to_lowercase) {
-        rules.retain(|(name, spec)| format!("{name} {}", to_text(&caller, &**spec)).to_lowercase().contains(&search));
+        rules.retain(|(name, spec)| {
+            format!("{name} {}", to_text(&caller, &masked(spec))).to_lowercase().contains(&search)
+        });
     }
     let names: Vec<_> = paginate(&rules, page).map(|(name, _)| name.clone()).collect();
     let statuses = app.rules.summaries(tenant, &names).await;
@@ -215,11 +224,11 @@ async fn put(
     reject_unknown_parameters(&query, &["dryRun"])?;
     let dry_run = parse_flag(&query, "dryRun")?;
     let text = read_object(&app, request, &RESPONSE_FIELDS).await?;
-    let (mut spec, mut rule) = parse_rule(&name, &text).map_err(DocumentError::invalid)?;
     let _setup_guard = app.setup_locks.lock(principal.tenant.clone()).await;
+    let stored = app.rules.get(&principal.tenant, &name);
+    let (mut spec, mut rule) = parse_edit(&name, &text, stored.as_deref()).map_err(DocumentError::invalid)?;
     let completed = UnitResolver::for_request(&app, &principal.tenant).complete(&mut spec, &mut rule).await?;
     completed.map_err(DocumentError::invalid)?;
-    let stored = app.rules.get(&principal.tenant, &name);
     let safe = rule.safe_state();
     let candidate = Candidate { path: DocumentPath::default(), rule, is_changed: is_changed(stored.as_deref(), &spec) };
     if stored.as_deref() != Some(&spec) {

@@ -38,7 +38,7 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::units::UnitResolver;
-use super::validation::{Candidate, RuleValidator, parse_rule, parse_settings};
+use super::validation::{Candidate, RuleValidator, parse_edit, parse_settings};
 use super::{ROLE, TAG, TRIALS_PATH, no_such_rule, with_field_errors};
 use crate::site_file::field_errors::{DocumentError, DocumentPath, FieldError, FieldErrors};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
@@ -263,5 +263,6 @@ fn find_rule(app: &AdminState, tenant: &Tenant, fields: &JsonFields<'_>) -> Resu
     };
     let name = name.as_deref().unwrap_or("trial");
     check_name(name).map_err(DocumentError::invalid)?;
-    parse_rule(name, raw).map_err(|error| DocumentError::invalid(error.within("rule")))
+    parse_edit(name, raw, app.rules.get(tenant, name).as_deref())
+        .map_err(|error| DocumentError::invalid(error.within("rule")))
 }

@@ -37,6 +37,16 @@ pub(crate) fn parse_rule(name: &str, text: &str) -> Result<(RuleSpec, Rule), Inv
     Ok((spec, rule))
 }
 
+/// Parses a rule in which `***` stands for a secret of the `stored` rule's plugin.
+pub(crate) fn parse_edit(name: &str, text: &str, stored: Option<&RuleSpec>) -> Result<(RuleSpec, Rule), InvalidInput> {
+    let mut spec: RuleSpec = spec::parse(text)?;
+    if let Some(plugin) = &mut spec.plugin {
+        plugin.keep_secrets(stored.and_then(|stored| stored.plugin.as_ref()), "plugin")?;
+    }
+    let rule = Rule::new(name, &spec)?;
+    Ok((spec, rule))
+}
+
 /// Parses settings that replace `stored`.
 pub(crate) fn parse_settings(text: &str, stored: &SiteSettings) -> Result<(SiteSettings, Calendar), InvalidInput> {
     let settings = spec::parse::<SiteSettings>(text)?.replacing(stored);

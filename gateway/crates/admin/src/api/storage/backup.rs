@@ -50,9 +50,9 @@ fn describe_create() -> Operation {
     Operation::new(TAG, "Create a backup")
         .description(
             "Returns a consistent copy of the SQLite database without stopping writes. The copy contains all stored \
-             data, including password hashes, but not the token signing keys. Only one backup can run at a time. It \
-             is aborted if the write-ahead log exceeds `store.wal_bytes` while it runs. See \
-             `docs/reference/backups.md` for how to restore a backup.",
+             data, including password hashes, but not the token signing keys. It needs a login with a password, and not \
+             a token. Only one backup can run at a time. It is aborted if the write-ahead log exceeds `store.wal_bytes` \
+             while it runs. See `docs/reference/backups.md` for how to restore a backup.",
         )
         .empty_response(200, "The copy of the database.")
         .content("application/vnd.sqlite3", json!({}))
@@ -60,7 +60,9 @@ fn describe_create() -> Operation {
 }
 
 /// The copy is complete before the response starts, so a slow client does not block the database.
-async fn create(State(app): AdminStateExtractor) -> Result<Response, ApiError> {
+async fn create(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
+    // The database has the keys of sites and the passwords of outputs, which outlast a token.
+    caller.principal.require_password_login()?;
     let copy = open_copy(&app, BackupScope::Everything).await?;
     let bytes = copy.metadata().map_err(BackupError::from)?.len();
     let chunks = stream::try_unfold(copy, |copy| async {

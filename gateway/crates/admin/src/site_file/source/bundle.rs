@@ -6,6 +6,10 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
+use tidegate_base::secret::MASK;
+use tidegate_base::secret::names::is_secret_parameter;
+use tidegate_base::secret::settings::has_secret_name;
+use tidegate_base::secret::text::find;
 use toml::Spanned;
 use toml::de::DeValue;
 
@@ -13,13 +17,13 @@ use super::reader::SiteFile;
 use super::syntax::{TomlFile, to_json};
 use super::variables::SECTION;
 use super::variables::declarations::Declarations;
-use super::variables::positions::{TextPosition, driver_setting};
-use super::variables::slips::braced_names;
+use super::variables::positions::{TextPosition, driver_setting, setting_path};
+use super::variables::substitution::{MAX_SUBSTITUTED_BYTES, STRING_SUFFIX};
 use crate::site_file::field_errors::FieldErrors;
 use crate::site_file::{FILE_SECTIONS, FieldError, can_be_reference, document};
 
-/// A header or a driver's setting counts as a secret if its name has one of these.
-const SECRET_NAME_PARTS: [&str; 7] = ["auth", "cookie", "credential", "key", "pass", "secret", "token"];
+/// Stands for a variable whose value each site sets. No name, URL or JSON text gives it a meaning.
+const SITE_VALUE: char = '\u{e000}';
 const SECRET_ADVICE: &str = "a revision holds no secret; declare a variable with `secret = true` and no default, and give \
                              each site its value";
 
@@ -37,8 +41,12 @@ pub fn files_to_bundle(source: &TomlFile) -> Result<BTreeSet<String>, Vec<String
     let root = Spanned::new(0..0, DeValue::Table(table));
     let mut written = to_json(&source.text, &root).map_err(|message| vec![format!("{}:1: {message}", source.name)])?;
     let variables = written.as_object_mut().and_then(|sections| sections.remove(SECTION));
-    let mut scan = Scan { variables, path: Vec::new(), files: BTreeSet::new(), errors };
+    let mut scan = Scan { variables, path: Vec::new(), files: BTreeSet::new(), errors, substituted_bytes: 0 };
     scan.visit(&written);
+    // A default is stored even if nothing uses it.
+    if let Some(variables) = scan.variables.clone() {
+        scan.visit_at(SECTION.to_owned(), &variables);
+    }
     let has_link =
         written["outputs"].as_object().into_iter().flatten().any(|(_, output)| output["format"] == "tidegate");
     if !has_link {
@@ -57,6 +65,8 @@ struct Scan {
     path: Vec<String>,
     files: BTreeSet<String>,
     errors: Vec<FieldError>,
+    /// What the defaults have added to the texts so far.
+    substituted_bytes: usize,
 }
 
 impl Scan {
@@ -100,42 +110,70 @@ impl Scan {
         self.path.pop();
     }
 
-    fn check_text(&mut self, text: &str) {
-        let secrets = if self.is_secret_field() { vec![text] } else { secrets_in_url(text) };
-        if secrets.iter().any(|secret| !secret.is_empty() && !self.comes_from_site(secret)) {
+    fn check_text(&mut self, written: &str) {
+        let text = self.with_defaults(written, true);
+        self.substituted_bytes += text.len().saturating_sub(written.len());
+        let has_secret = if self.is_secret_field(&text) {
+            let is_header = self
+                .path
+                .iter()
+                .rev()
+                .take(2)
+                .any(|name| name == "headers" || name.eq_ignore_ascii_case("authorization"));
+            text != MASK && !comes_from_site(if is_header { without_scheme(&text) } else { &text })
+        } else {
+            find(&text).into_iter().any(|secret| !comes_from_site(&text[secret.range]))
+        };
+        if has_secret {
             self.errors.push(FieldError { path: self.path.clone(), message: SECRET_ADVICE.to_owned() });
         }
     }
 
-    fn is_secret_field(&self) -> bool {
-        // The gateway hides all headers, and only a driver knows which of its settings are secrets.
-        let name = match &self.path[..] {
-            [.., table, name] if table == "headers" => Some(name.as_str()),
-            path => driver_setting(path),
-        };
-        name.map_or_else(|| TextPosition::of_value(&self.path) == TextPosition::Secret, suggests_secret)
+    fn is_secret_field(&self, text: &str) -> bool {
+        match (&self.path[..], driver_setting(&self.path), setting_path(&self.path)) {
+            // Only a driver knows which of its settings are secrets, so even a plain `key` counts.
+            (_, Some(name), _) => is_secret_parameter(name, text),
+            (_, _, Some(setting)) => has_secret_name(setting, text),
+            // The gateway hides all headers, but most are harmless.
+            ([.., table, name], ..) if table == "headers" => is_secret_parameter(name, text),
+            (path, ..) => TextPosition::of_value(path) == TextPosition::Secret,
+        }
     }
 
-    /// Whether the text uses a variable that has no default.
-    fn comes_from_site(&self, text: &str) -> bool {
-        let Some(variables) = &self.variables else { return false };
-        braced_names(text).any(|name| variables[name].as_object().is_some_and(|fields| !fields.contains_key("default")))
+    /// The text that a site gets if it sets only the variables that it must. Those become [`SITE_VALUE`]. A default can
+    /// use other variables, but theirs cannot.
+    fn with_defaults(&self, written: &str, may_nest: bool) -> String {
+        let Some(variables) = &self.variables else { return written.to_owned() };
+        let mut parts = written.split("${");
+        let mut text = parts.next().unwrap_or_default().to_owned();
+        for part in parts {
+            let (name, rest) = part.split_once('}').unwrap_or(("", part));
+            let declaration = &variables[name.trim_end_matches(STRING_SUFFIX)];
+            match if declaration.is_object() { declaration.get("default") } else { Some(declaration) } {
+                // A short file must not fill the memory. Each site refuses it at this limit.
+                _ if self.substituted_bytes + text.len() > written.len() + MAX_SUBSTITUTED_BYTES => {
+                    text.push(SITE_VALUE)
+                }
+                None => text.push(SITE_VALUE),
+                Some(Value::String(default)) if may_nest => text += &self.with_defaults(default, false),
+                Some(Value::String(default)) => text += default,
+                Some(default) => text += &default.to_string(),
+            }
+            text += rest;
+        }
+        text
     }
 }
 
-/// The password of a URL's login, and the parameters whose names suggest a secret. InfluxDB calls its password `p`.
-fn secrets_in_url(text: &str) -> Vec<&str> {
-    let Some((_, rest)) = text.split_once("://") else { return Vec::new() };
-    let (location, query) = rest.split_once('?').unwrap_or((rest, ""));
-    let password = location.split('/').next().and_then(|authority| authority.rsplit_once('@')?.0.split_once(':'));
-    let parameters = query.split('&').filter_map(|parameter| parameter.split_once('='));
-    let parameters = parameters.filter(|(name, _)| *name == "p" || suggests_secret(name));
-    password.into_iter().chain(parameters).map(|(_, secret)| secret).collect()
+/// Whether a secret has no text of its own, apart from the punctuation between variables.
+fn comes_from_site(secret: &str) -> bool {
+    secret.is_empty() || (secret.contains(SITE_VALUE) && !secret.contains(char::is_alphanumeric))
 }
 
-fn suggests_secret(name: &str) -> bool {
-    let name = name.to_lowercase();
-    SECRET_NAME_PARTS.iter().any(|part| name.contains(part)) && name != "authentication"
+/// Removes what leads up to the secret in a header, as in `Bearer `, `Token USER:` or `session=`.
+fn without_scheme(header: &str) -> &str {
+    let lead = header.split(SITE_VALUE).next().unwrap_or_default();
+    if lead.len() < header.len() && lead.ends_with([' ', ':', '=']) { &header[lead.len()..] } else { header }
 }
 
 #[cfg(test)]
@@ -169,6 +207,13 @@ mod tests {
             "uri = 'http://influx/write?u=me&p=hunter2'",
             "headers.X-Api-Key = 'hunter2'",
             "tls.key = 'hunter2'",
+            "uri = '${weak}/write?p=hunter2'",
+            "uri = 'mqtt://me:${weak}@broker'",
+            "password = 'hunter2${key}'",
+            "headers.Authorization = 'Basic hunter2-${key}'",
+            r#"tls.certificate = "-----BEGIN PRIVATE KEY-----\nhunter2\n-----END PRIVATE KEY-----""#,
+            "filters = [{ plugin = 'sign', settings.apiKey = 'hunter2' }]",
+            r#"filters = [{ plugin = 'sign', settingsJson = '{"token": "hunter2"}' }]"#,
         ] {
             let lines = scan(secret).err().unwrap_or_default();
             assert!(
@@ -178,6 +223,11 @@ mod tests {
             assert!(!lines[0].contains("hunter2"));
         }
         assert!(scan("[inputs.plc.driver.settings]\npassword = 'hunter2'").is_err());
+        let text = LINK.replace("'hunter2'", "'mqtt://me:hunter2@broker'");
+        let lines = files_to_bundle(&TomlFile { name: "site.toml".to_owned(), text }).err().unwrap_or_default();
+        assert!(matches!(&lines[..], [line] if line.starts_with("site.toml:3: variables.weak: ")), "{lines:?}");
+        let from_site = "uri = 'http://h/{token}?p=${key}'\nheaders.Authorization = 'Token me:${key}'";
+        assert_eq!(scan(from_site), Ok(BTreeSet::new()));
         assert!(scan("[rule.typo]").is_err());
     }
 }

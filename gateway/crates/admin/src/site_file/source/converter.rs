@@ -9,6 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value};
 use tidegate_base::digest::sha256_hex;
+use tidegate_base::secret::MASK;
 use tidegate_base::text::text_encoding::{MAX_FILE_BYTES, TextEncoding, spreadsheet_text};
 use tidegate_base::tls::pem::decode_with_lf;
 use toml::Spanned;
@@ -170,7 +171,7 @@ impl<'a> Converter<'a> {
             match (variables.substitute(text, position_of(&self.path)), driver_setting(&self.path)) {
                 (Ok(result), Some(setting)) if result.has_secret => {
                     self.driver_secrets.insert(setting.to_owned(), result.value);
-                    return Some("***".into());
+                    return Some(MASK.into());
                 }
                 (Ok(result), _) => {
                     for message in result.warnings {

@@ -14,8 +14,10 @@ use serde_json::Value;
 use tidegate_backup::SiteReferences;
 use tidegate_base::config::RolloutsConfig;
 use tidegate_base::process::current_process::read_variable;
+use tidegate_base::secret::text;
 use tidegate_base::text::pluralize;
 use tidegate_base::text::text_encoding::MAX_FILE_BYTES;
+use tidegate_client::secret_filter::SecretFilter;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
@@ -25,9 +27,6 @@ use super::syntax::{LineIndex, TomlFile, to_json};
 use super::toml_terms::{in_toml_terms, variable_hint};
 use super::variables::SECTION;
 use super::variables::declarations::{Declarations, Environment};
-
-/// Hiding a shorter value in a message would only garble the words that contain it.
-const MIN_HIDDEN_BYTES: usize = 4;
 
 /// A site file with valid TOML syntax.
 pub struct SiteFile {
@@ -200,15 +199,14 @@ impl SiteFile {
 
     pub(crate) fn error_lines(&self, mut gateway_errors: Vec<FieldError>) -> Vec<String> {
         let ConversionReport { errors, secrets, written_keys, .. } = &self.report;
+        let filter = if gateway_errors.is_empty() { SecretFilter::default() } else { SecretFilter::new(secrets) };
         for error in &mut gateway_errors {
             if let [.., field] = &mut error.path[..]
                 && field == PLUGIN_CONTENT
             {
                 "file".clone_into(field);
             }
-            for secret in secrets.iter().filter(|secret| secret.len() >= MIN_HIDDEN_BYTES) {
-                error.message = error.message.replace(secret, "***");
-            }
+            error.message = text::mask(&filter.redact(&error.message)).into_owned();
         }
         // What the gateway says about a stand-in value is of no use.
         gateway_errors.retain(|error| !errors.iter().any(|own| own.path.starts_with(&error.path)));

@@ -75,11 +75,6 @@ pub(super) trait Destination: Send + Sync {
         Ok(None)
     }
 
-    /// The URI for responses, if this kind's URIs can contain a secret.
-    fn redacted_uri(&self) -> Option<String> {
-        None
-    }
-
     fn max_in_flight(&self) -> Option<usize> {
         None
     }

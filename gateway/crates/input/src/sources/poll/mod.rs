@@ -12,7 +12,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidegate_base::json::InvalidInput;
-use tidegate_base::secret::Secret;
+use tidegate_base::secret::{Secret, text};
 use tidegate_client::connection_options::{ConnectionOptions, TlsOptions};
 use tidegate_client::endpoint::RemoteEndpoint;
 use tidegate_client::field_checks::parse_headers;
@@ -40,7 +40,8 @@ const MAX_TIMEOUT_SECONDS: u32 = 30;
 #[schemars(deny_unknown_fields, extend("x-suggest" = true))]
 struct PollSpec {
     /// The URL, with `http://` or `https://`. A host in a private network must be allowed, for example with
-    /// `tidegate destination create`. Responses show the URL in full, so write `{token}` in place of a secret.
+    /// `tidegate destination create`. Responses hide parameters such as `password`, but show the path, so write `{token}`
+    /// in place of a secret there.
     #[schemars(extend("x-missing" = "is required, such as http://192.168.1.30/status"))]
     url: String,
     /// The time from the start of one request to the start of the next.
@@ -99,6 +100,7 @@ impl InputSource for PollSpec {
         if let (SpecOrigin::Api, Some(previous)) = (request.origin, request.previous_as::<Self>()) {
             self.inherit_secrets(previous);
         }
+        self.reject_masked()?;
         self.password.take_if(|password| password.is_empty());
         self.token.take_if(|token| token.is_empty());
         self.headers.take_if(|headers| headers.is_empty());
@@ -122,7 +124,7 @@ impl InputSource for PollSpec {
     }
 
     fn summary(&self) -> String {
-        self.url.clone()
+        text::mask(&self.url).into_owned()
     }
 
     fn peer_name(&self) -> &'static str {
@@ -134,17 +136,35 @@ impl PollSpec {
     /// Unlike with an output, even the path must stay the same. Users see the responses, so they could otherwise read
     /// any page of the device with a login that they do not know.
     fn inherit_secrets(&mut self, previous: &Self) {
-        if self.url != previous.url || self.user != previous.user || self.ca() != previous.ca() {
+        let is_same = |sent: &str, stored: &str| sent == stored || sent == text::mask(stored);
+        let has_same_ca = is_same(self.ca().unwrap_or_default(), previous.ca().unwrap_or_default());
+        if !is_same(&self.url, &previous.url) || self.user != previous.user || !has_same_ca {
             return;
         }
+        self.url.clone_from(&previous.url);
         inherit(&mut self.password, &previous.password);
         inherit(&mut self.token, &previous.token);
         inherit(&mut self.headers, &previous.headers);
-        if let (Some(tls), Some(previous)) = (&mut self.tls, &previous.tls)
-            && tls.certificate.is_some()
-        {
+        let (Some(tls), Some(previous)) = (&mut self.tls, &previous.tls) else { return };
+        tls.ca.clone_from(&previous.ca);
+        if let Some(certificate) = &mut tls.certificate {
             inherit(&mut tls.key, &previous.key);
+            if let Some(kept) = previous.certificate.as_deref().and_then(|stored| text::unmask(certificate, stored)) {
+                *certificate = kept;
+            }
         }
+    }
+
+    /// Refuses a `***` for which no secret was kept.
+    fn reject_masked(&self) -> Result<(), InvalidInput> {
+        let certificate = self.tls.as_ref().and_then(|tls| tls.certificate.as_deref());
+        let texts = [("url", Some(self.url.as_str())), ("tls.ca", self.ca()), ("tls.certificate", certificate)];
+        let Some((field, _)) = texts.into_iter().find(|(_, sent)| sent.is_some_and(text::is_masked)) else {
+            return Ok(());
+        };
+        let reason =
+            "has ***, which keeps a secret only while url, user and tls.ca stay the same; give the secret itself";
+        Err(InvalidInput::new(field, reason))
     }
 
     fn ca(&self) -> Option<&str> {
@@ -173,13 +193,10 @@ impl PollSpec {
         let login = basic_auth(self.user.as_deref(), self.password.as_deref(), &headers)?;
         let headers =
             parse_headers(&headers)?.into_iter().filter_map(|(name, value)| Some((name.parse().ok()?, value)));
-        // The filter looks for secret parameters where an output has them.
-        let mut fields = json!(self);
-        fields["uri"] = self.url.as_str().into();
         let options = RequestOptions {
             headers: headers.chain(login.map(|value| (AUTHORIZATION, value))).collect(),
             connection: ConnectionOptions::direct(self.tls.as_ref(), &RemoteEndpoint::from_uri(&uri))?,
-            secrets: sent_secrets(&fields, &KIND.schema),
+            secrets: sent_secrets(&json!(self), &KIND.schema),
             timeout: None,
         };
         Ok((uri, options))

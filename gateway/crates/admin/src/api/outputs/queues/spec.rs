@@ -18,6 +18,7 @@ use tidegate_engine::audit::AUDIT;
 use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::output::Output;
 use tidegate_engine::output::target_options::OutputTarget;
+use tidegate_engine::plugin_secrets::keep_in_list;
 use tidegate_engine::subscription_extension::{MAX_PLUGINS_PER_LIST, OnFault, PluginRef, SubscriptionExtension};
 use tidegate_plugin::BuiltInPlugin;
 
@@ -122,7 +123,18 @@ impl OutputQueueSpec {
             current.iter().chain(request).map(|field| (&*field.name, field.raw)).collect();
         let to_text = |name: &str| Some(format!("\"{name}\":{}", merged.get(name)?));
         let fields: Vec<_> = Self::field_names().into_iter().filter_map(to_text).collect();
-        Self::parse(&format!("{{{}}}", fields.join(",")))
+        let mut changed = Self::parse(&format!("{{{}}}", fields.join(",")))?;
+        keep_in_list(&mut changed.filters, &self.filters, "filters")?;
+        keep_in_list(&mut changed.transforms, &self.transforms, "transforms")?;
+        Ok(changed)
+    }
+
+    /// The fields as responses show them.
+    pub(crate) fn masked(mut self) -> Self {
+        for named in self.filters.iter_mut().chain(&mut self.transforms) {
+            *named = named.masked();
+        }
+        self
     }
 
     /// The active fields of an output, if it owns its queue.

@@ -4,8 +4,12 @@ use std::sync::LazyLock;
 
 use crate::site_file::is_in_plugin_settings;
 use serde_json::Value;
+use tidegate_base::secret::settings::has_secret_name;
 use tidegate_broker::bridge::BridgeDefinition;
 use tidegate_engine::output;
+
+/// The fields of outputs and bridges in which a secret can have its place.
+const PARTLY_SECRET_FIELDS: [&str; 3] = ["uri", "body", "webSocket"];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::site_file::source) enum TextPosition {
@@ -15,6 +19,8 @@ pub(in crate::site_file::source) enum TextPosition {
     Name,
     /// A field that the API and exports show.
     Field,
+    /// Like `Field`, but the API and exports hide the secrets inside it, such as a URL's password.
+    PartlySecret,
     /// A topic filter that a user may or may not use.
     Permission,
     /// A field that the API and exports hide.
@@ -42,6 +48,10 @@ impl TextPosition {
         if driver_setting(path).is_some() {
             return Self::Secret;
         }
+        // The name alone must decide, because the value differs between sites.
+        if setting_path(path).is_some_and(|setting| has_secret_name(setting, "any text")) {
+            return Self::Secret;
+        }
         let path: Vec<_> = path.iter().map(String::as_str).collect();
         match path[..] {
             ["site" | "retention", _] => Self::Field,
@@ -50,9 +60,15 @@ impl TextPosition {
             ["rules", _, "when" | "until"] | ["rules", _, "then" | "else" | "actions", _, "compute"] => {
                 Self::Expression
             }
-            _ if is_in_plugin_settings(&path) => Self::Field,
+            _ if is_in_plugin_settings(&path) => Self::PartlySecret,
             [.., "settingsJson"] => Self::SettingsJson,
             _ if is_secret(&path) => Self::Secret,
+            ["outputs" | "bridges", _, field] if PARTLY_SECRET_FIELDS.contains(&field) => Self::PartlySecret,
+            // Outputs of the same name form an array.
+            ["outputs", _, index, field] if index.parse::<usize>().is_ok() && PARTLY_SECRET_FIELDS.contains(&field) => {
+                Self::PartlySecret
+            }
+            ["inputs", _, "poll", "url"] => Self::PartlySecret,
             _ => Self::Field,
         }
     }
@@ -64,11 +80,17 @@ pub(in crate::site_file::source) fn driver_setting(path: &[String]) -> Option<&s
     ([section, field, settings] == ["inputs", "driver", "settings"]).then_some(name)
 }
 
+/// The part of `path` that lies within a plugin's settings.
+pub(in crate::site_file::source) fn setting_path(path: &[String]) -> Option<&[String]> {
+    let names: Vec<_> = path.iter().map(String::as_str).collect();
+    (0..=path.len()).find(|length| is_in_plugin_settings(&names[..*length])).map(|length| &path[length..])
+}
+
 fn is_secret(path: &[&str]) -> bool {
     static INPUT: LazyLock<Value> = LazyLock::new(tidegate_input::schema);
     static OUTPUTS: LazyLock<Vec<Value>> = LazyLock::new(output::kinds::schemas);
     match path {
-        ["inputs", _, "driver", "secrets", _] => true,
+        [plugin @ .., "secrets", _] if is_in_plugin_settings(&[plugin, &["settings"]].concat()) => true,
         ["inputs", _, field @ ..] => is_write_only(&INPUT, field),
         ["bridges", _, field @ ..] => is_write_only(BridgeDefinition::schema(), field),
         ["outputs", _, first, ..] => {

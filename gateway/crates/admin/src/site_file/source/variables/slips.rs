@@ -43,6 +43,6 @@ pub(super) fn unbraced_names(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// The words that stand between `${` and `}`.
-pub(in crate::site_file::source) fn braced_names(text: &str) -> impl Iterator<Item = &str> {
+pub(super) fn braced_names(text: &str) -> impl Iterator<Item = &str> {
     text.split("${").skip(1).filter_map(|rest| Some(rest.split_once('}')?.0))
 }

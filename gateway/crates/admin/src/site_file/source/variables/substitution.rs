@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::site_file::FieldError;
 use serde_json::Value;
+use tidegate_base::secret::text::find;
 use tidegate_base::text::suggestion;
 
 use super::SECTION;
@@ -13,12 +14,12 @@ use super::slips::{braced_names, check_operand, unbraced_names};
 
 pub(super) const MAX_NAME_BYTES: usize = 64;
 /// The size of all substituted values together, so that a short file cannot fill the memory.
-pub(super) const MAX_SUBSTITUTED_BYTES: usize = 1 << 20;
+pub(in crate::site_file::source) const MAX_SUBSTITUTED_BYTES: usize = 1 << 20;
 /// Escaping a value takes a pass over the text before it.
 pub(super) const MAX_USES_PER_STRING: usize = 200;
 const SITE_NAME: &str = "site.name";
 /// Makes a string of a variable that stands alone.
-const STRING_SUFFIX: &str = ":string";
+pub(in crate::site_file::source) const STRING_SUFFIX: &str = ":string";
 const ESCAPE_HINT: &str = "write $${ for a literal ${";
 
 pub(super) enum VariableValue {
@@ -134,13 +135,15 @@ impl Variables {
         let is_alone = suffix.is_empty() && matches!(&uses[..], [only] if only.prefix.is_empty());
         let mut result = String::new();
         let mut has_secret = false;
+        let mut secret_parts = Vec::new();
         let mut warnings: BTreeSet<_> = unbraced_names(text)
             .filter(|name| self.by_name.contains_key(*name))
             .map(|name| format!("${name} is ordinary text; write ${{{name}}} for the variable"))
             .collect();
         for VariableUse { prefix, name, as_string } in uses {
             let mut value = self.look_up(name, position)?;
-            has_secret |= self.by_name[name].is_secret;
+            let is_secret = self.by_name[name].is_secret;
+            has_secret |= is_secret;
             if as_string && !value.is_string() {
                 value = value.to_string().into();
             }
@@ -150,7 +153,14 @@ impl Variables {
                     (TextPosition::Expression, Value::String(_)) => {
                         return Err(format!("the variable {name} is a string, which is never run as code").into());
                     }
-                    (TextPosition::Field | TextPosition::Permission | TextPosition::Secret, _)
+                    (TextPosition::PartlySecret, _) if is_secret => return Err(shown_secret(name)),
+                    (
+                        TextPosition::Field
+                        | TextPosition::PartlySecret
+                        | TextPosition::Permission
+                        | TextPosition::Secret,
+                        _,
+                    )
                     | (_, Value::String(_)) => {
                         return Ok(Substituted { value, has_secret, warnings });
                     }
@@ -161,9 +171,19 @@ impl Variables {
             if position == TextPosition::Expression && !as_string && name != SITE_NAME {
                 warnings.extend(check_operand(name, &value, &result));
             }
+            let start = result.len();
             result += &escape(&value, &result, position).map_err(|reason| format!("the variable {name} {reason}"))?;
+            if is_secret && position == TextPosition::PartlySecret {
+                secret_parts.push((name, start..result.len()));
+            }
         }
-        Ok(Substituted { value: (result + &suffix).into(), has_secret, warnings })
+        result += &suffix;
+        for (name, part) in secret_parts {
+            if !find(&result).iter().any(|hidden| hidden.range.start <= part.start && part.end <= hidden.range.end) {
+                return Err(shown_secret(name));
+            }
+        }
+        Ok(Substituted { value: result.into(), has_secret, warnings })
     }
 
     fn look_up(&mut self, name: &str, position: TextPosition) -> Result<Value, SubstitutionError> {
@@ -172,9 +192,8 @@ impl Variables {
         }
         let variable = self.by_name.get(name).ok_or_else(|| self.explain_unknown(name))?;
         self.used.insert(name.to_owned());
-        if variable.is_secret && position != TextPosition::Secret {
-            let advice = "use it in a secret field, such as password, token or headers";
-            return Err(format!("the variable {name} is a secret, which the gateway would show here; {advice}").into());
+        if variable.is_secret && !matches!(position, TextPosition::Secret | TextPosition::PartlySecret) {
+            return Err(shown_secret(name));
         }
         let value = match &variable.value {
             VariableValue::Known(value) => value,
@@ -205,6 +224,11 @@ impl Variables {
             similar => format!("the variable {name} is not in [variables]{similar}"),
         }
     }
+}
+
+fn shown_secret(name: &str) -> SubstitutionError {
+    let advice = "use it in a secret field, such as password, token or headers";
+    format!("the variable {name} is a secret, which the gateway would show here; {advice}").into()
 }
 
 struct VariableUse<'t> {

@@ -227,21 +227,27 @@ fn secrets_go_only_into_secret_fields() {
         "inputs.a.poll.headers.x",
         "inputs.a.webhook.secret",
         "bridges.a.password",
+        "inputs.a.decoder.settings.password",
+        "rules.a.plugin.secrets.key",
     ] {
         let file = parse(&with(&format!("{path} = 'Token ${{s}}'")), "").unwrap();
         assert!(file.site.to_string().contains("Token hunter${2}"), "{path}");
     }
     for line in [
-        "outputs.a.uri = 'http://h/?p=${s}'",
+        "outputs.a.uri = 'http://h/?db=${s}&p=x'",
+        "outputs.a.uri = '${s}'",
+        "outputs.a.tags.uri = 'http://h/?p=${s}'",
         "outputs.a.tags.password = '${s}'",
         "outputs.a.password.file = '${s}'",
-        "inputs.a.decoder.settings.password = '${s}'",
+        "inputs.a.decoder.settings.device = '${s}'",
         "devices.'${s}' = {}",
         "site.name = '${s}'",
         "variables.copy = '${s}'",
     ] {
         assert!(parse(&with(line), "").err().unwrap().contains("the variable s is a secret"), "{line}");
     }
+    let file = parse(&with("outputs.a.uri = 'http://h/?p=${s}&db=a'"), "").unwrap();
+    assert_eq!(file.site["outputs"]["a"]["uri"], "http://h/?p=hunter%24%7B2%7D&db=a");
     assert_errors(&with(""), "s = ''", &["north:1: s: is a secret, and must not be empty"]);
     let file = parse(&with("inputs.a.driver.settings.key = '${s}'"), "").unwrap();
     assert_eq!(

@@ -122,10 +122,6 @@ impl Destination for MqttDestination {
         }
     }
 
-    fn redacted_uri(&self) -> Option<String> {
-        Some(self.address.to_string())
-    }
-
     fn max_in_flight(&self) -> Option<usize> {
         self.config.in_flight.max_in_flight
     }

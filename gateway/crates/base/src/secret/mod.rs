@@ -1,4 +1,14 @@
-//! The type of the passwords, tokens and keys in the configuration, and in inputs, outputs and bridges.
+//! Passwords, tokens and keys: their type, and the one detector of those that stand in other fields.
+//!
+//! A field that always holds a secret has the type [`Secret`]. For the rest, [`text`] searches URIs, bodies and PEM text,
+//! and [`settings`] the settings of plugins. Both use [`names`]. Responses, exports, errors and the checks of revisions
+//! all ask these modules, so they agree on what a secret is.
+
+pub mod names;
+pub mod settings;
+#[cfg(test)]
+mod tests;
+pub mod text;
 
 use std::borrow::Cow;
 use std::fmt;
@@ -7,7 +17,9 @@ use std::ops::Deref;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize, Serializer};
 
-/// Stands for a secret in output.
+/// Stands for a secret in responses. An edit can send it back to keep the secret.
+pub const MASK: &str = "***";
+/// Stands for a secret in logs, and in the listed settings of the configuration.
 pub const REDACTED: &str = "[redacted]";
 
 /// A password, token or key. `Debug` hides it.

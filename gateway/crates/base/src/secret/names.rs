@@ -1,0 +1,89 @@
+//! Decides from a name whether its value is a secret.
+//!
+//! The rules depend on where the name stands. A parameter or header `key` is nearly always a secret, but a plugin's
+//! setting `key` usually names a field.
+
+use super::MASK;
+
+/// A name that contains one of these is that of a secret, wherever it stands.
+const SECRET_PARTS: [&str; 12] = [
+    "password",
+    "passwd",
+    "passphrase",
+    "secret",
+    "token",
+    "credential",
+    "apikey",
+    "appkey",
+    "appskey",
+    "nwkskey",
+    "accesskey",
+    "privatekey",
+];
+/// Words that also begin harmless names, such as `authorizationLevel`, and so count only at the end.
+const SECRET_LAST_WORDS: [&str; 4] = ["authorization", "cookie", "pwd", "psk"];
+/// Words that count in parameters and headers.
+const REQUEST_WORDS: [&str; 8] = ["auth", "authkey", "key", "pass", "passkey", "pw", "sig", "signature"];
+/// In a message of unknown format, a secret may follow one of these. `eyj` starts a JSON Web Token.
+const MESSAGE_MARKERS: [&str; 11] =
+    ["bearer", "pass", "pwd", "psk", "secret", "token", "key", "auth", "cred", "://", "eyj"];
+/// A run of at least this length that mixes letters and digits is treated as a key.
+const MIN_KEY_CHARS: usize = 16;
+
+/// Whether a field of any JSON document holds a secret, ignoring case and punctuation.
+pub fn is_secret_name(name: &str) -> bool {
+    let letters: String = name.chars().filter(char::is_ascii_alphabetic).map(|it| it.to_ascii_lowercase()).collect();
+    SECRET_PARTS.iter().any(|part| letters.contains(part))
+}
+
+/// Whether the text of a plugin's setting, or of a field in a message's body, is a secret.
+pub fn is_secret_setting(name: &str, value: &str) -> bool {
+    let last_word = words(name).pop().unwrap_or_default();
+    is_secret_name(name)
+        || SECRET_LAST_WORDS.contains(&last_word.as_str())
+        || (matches!(last_word.as_str(), "key" | "keys") && may_be_key(value))
+}
+
+/// Whether the value of a URL's parameter or of a header is a secret.
+pub fn is_secret_parameter(name: &str, value: &str) -> bool {
+    is_secret_setting(name, value)
+        // InfluxDB calls its password `p`.
+        || name == "p"
+        || words(name).iter().any(|word| REQUEST_WORDS.contains(&word.as_str()))
+        // Azure Functions have their key there, and other services a country.
+        || (name == "code" && may_be_key(value))
+}
+
+/// The offset from which a device's message may hold a secret. Its format is unknown, so this errs on the safe side.
+pub(crate) fn possible_secret_start(text: &str) -> Option<usize> {
+    let lowercase = text.to_ascii_lowercase();
+    let marker_ends = MESSAGE_MARKERS.iter().filter_map(|marker| Some(lowercase.find(marker)? + marker.len()));
+    marker_ends.chain(find_key(text)).min()
+}
+
+/// A mask counts too, so that it is recognized when a client sends it back.
+fn may_be_key(value: &str) -> bool {
+    value == MASK || find_key(value).is_some()
+}
+
+/// The offset of the first word that looks like a random key.
+fn find_key(text: &str) -> Option<usize> {
+    let is_key = |word: &&str| {
+        word.len() >= MIN_KEY_CHARS && word.contains(|c: char| c.is_ascii_digit()) && word.contains(char::is_alphabetic)
+    };
+    text.split(|c: char| !c.is_ascii_alphanumeric()).find(is_key).and_then(|word| text.find(word))
+}
+
+/// Splits `X-Api-Key` or `apiKey` into words in lower case.
+fn words(name: &str) -> Vec<String> {
+    let mut spaced = String::new();
+    let mut follows_lowercase = false;
+    for char in name.chars() {
+        if follows_lowercase && char.is_ascii_uppercase() {
+            spaced.push(' ');
+        }
+        spaced.push(if char.is_ascii_alphabetic() { char.to_ascii_lowercase() } else { ' ' });
+        follows_lowercase = char.is_ascii_lowercase();
+    }
+    spaced.split_whitespace().map(str::to_owned).collect()
+}
