@@ -9,7 +9,9 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use crate::harness::{Consumer, Gateway, measurement, measurement_subscription, typed_subscription, value_of};
+use crate::harness::{
+    Consumer, Gateway, eventually, measurement, measurement_subscription, typed_subscription, value_of,
+};
 
 /// Starts a gateway whose built-in `plugin` is replaced by the faulty component `guest`. `extra_config` is appended to
 /// the `[plugins]` section.
@@ -89,10 +91,11 @@ async fn assert_fault_is_contained(plugin: &str, guest: &str, count: u64) {
         usize::try_from(count).unwrap(),
         "{guest}: the objects are stored"
     );
-    assert!(
-        fixture.gateway.metric("tidegate_plugin_faults_total").await >= count as f64,
-        "{guest}: every fault is counted"
-    );
+    // A plugin that has hit a limit gets its messages after their requests.
+    eventually(&format!("{guest}: every fault is counted"), async || {
+        (fixture.gateway.metric("tidegate_plugin_faults_total").await >= count as f64).then_some(())
+    })
+    .await;
     let log = fixture.gateway.stderr();
     assert!(log.contains("plugin") && log.contains(plugin), "{guest}: the log names the plugin\n{log}");
     let growth_kib = fixture.gateway.rss_kib().saturating_sub(rss_after_warm_up);

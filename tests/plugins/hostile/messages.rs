@@ -183,14 +183,17 @@ async fn busy_tenant_does_not_starve_others() {
     }";
     tenant.script("busy&world=filter", BUSY).await.expect(201);
     let device = tenant.device("Busy", extension_with("filters", "busy")).await;
-    let _consumer = tenant.consumer("Busy").await;
+    let mut consumer = tenant.consumer("Busy").await;
     let mut bystanders = Bystanders::new(&gateway).await;
-    // The request must last for many time slices, so a faster machine gets more work.
+    // The request's messages must last for many time slices, so a faster machine gets more work.
     for iterations in [10_000, 30_000, 100_000, 300_000] {
         let done = CancellationToken::new();
         let large_request = async {
             let cpu_before = cpu_time(&gateway);
             post_bulk(&tenant, (0..2_000).map(|_| (&device, iterations))).await.expect(201);
+            for _ in 0..2_000 {
+                consumer.receive().await;
+            }
             done.cancel();
             cpu_time(&gateway) - cpu_before
         };

@@ -3,7 +3,9 @@
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
 
-use super::release_held::ReleaseCaller;
+use tokio::sync::mpsc;
+
+use super::ReleaseSummary;
 use crate::backlog::HeldQueueKey;
 
 /// A batch costs the same however many queues there are, because it only visits the front of `order`.
@@ -23,6 +25,15 @@ struct ActiveQueue {
     is_blocked: bool,
     /// The id in its [`Position`].
     min_id: u64,
+}
+
+/// A caller that waits for a release.
+#[derive(Clone)]
+pub(super) struct ReleaseCaller {
+    /// Dropping all senders signals that the release is finished.
+    pub(super) progress: mpsc::UnboundedSender<ReleaseSummary>,
+    /// The subscription whose messages are deleted if they fail again.
+    pub(super) discards: Option<u64>,
 }
 
 /// A held message that a batch has taken.
@@ -128,8 +139,6 @@ impl ActiveQueues {
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
-
-    use tokio::sync::mpsc;
 
     use super::*;
     use crate::consumer::Slot;

@@ -18,8 +18,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::MAX_BATCH_MESSAGES;
+use super::memory_queue::MemoryQueue;
 use super::release_batch::ReleasedQueues;
-use super::waiting_in_memory::MemoryQueue;
 use crate::backlog::TopicKey;
 use crate::writer::WriteError;
 

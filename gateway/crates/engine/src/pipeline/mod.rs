@@ -19,6 +19,7 @@ mod batching;
 mod evaluation;
 mod filter_and_transform;
 mod holding;
+mod memory_queue;
 mod overtaking;
 mod plugin_calls;
 mod processors;

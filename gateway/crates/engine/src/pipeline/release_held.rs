@@ -16,10 +16,10 @@ use std::sync::Arc;
 use tidegate_base::message::Tenant;
 use tokio::sync::mpsc;
 
-use super::active_queues::ActiveQueues;
+use super::active_queues::{ActiveQueues, ReleaseCaller};
 use super::background::Background;
+use super::memory_queue::MemoryQueue;
 use super::release_batch::ReleasedQueues;
-use super::waiting_in_memory::MemoryQueue;
 use super::{MAX_BATCH_MESSAGES, Pipeline, PipelineState};
 use crate::backlog::{Topic, TopicKey};
 use crate::routing_table::SubscriptionRoute;
@@ -61,15 +61,6 @@ enum ReleaseKind {
     All,
     /// Also deletes this subscription's messages that fail again.
     Discard(u64),
-}
-
-/// A caller that waits for a release.
-#[derive(Clone)]
-pub(super) struct ReleaseCaller {
-    /// Dropping all senders signals that the release is finished.
-    pub(super) progress: mpsc::UnboundedSender<ReleaseSummary>,
-    /// The subscription whose messages are deleted if they fail again.
-    pub(super) discards: Option<u64>,
 }
 
 /// Queues of held messages, by topic.

@@ -3,7 +3,7 @@
 //!
 //! The same holds for a topic that is only watched.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidegate_base::telemetry::messages_dropped;
@@ -11,40 +11,14 @@ use tokio::sync::oneshot;
 
 use super::background::Background;
 use super::evaluation::{Evaluation, Transactions};
+use super::memory_queue::{MemoryQueue, WaitingMessage};
 use super::{MAX_BATCH_BYTES, PipelineState, QueuedRequest, RouteOutcome, RoutedMessage};
-use crate::backlog::{HeldResult, TopicKey};
+use crate::backlog::TopicKey;
 use crate::losses::LossReason;
 use crate::writer::{CommitReply, WriteError};
 
 /// Limit on the waiting messages of a topic without consumers.
 const MAX_WATCHED_BYTES: u64 = 1 << 20;
-
-/// A message as it starts again, and the results of its transforms that must not be called twice.
-struct WaitingMessage(RoutedMessage, Vec<HeldResult>);
-
-impl WaitingMessage {
-    fn bytes(&self) -> usize {
-        size_of::<Self>() + self.0.original.body.len()
-    }
-}
-
-#[derive(Default)]
-pub(super) struct MemoryQueue {
-    messages: VecDeque<WaitingMessage>,
-    bytes: usize,
-}
-
-impl MemoryQueue {
-    pub(super) fn is_empty(&self) -> bool {
-        self.messages.is_empty()
-    }
-
-    fn pop(&mut self) -> Option<WaitingMessage> {
-        let message = self.messages.pop_front()?;
-        self.bytes -= message.bytes();
-        Some(message)
-    }
-}
 
 /// The messages of one request that join their queues if it is committed.
 pub(super) struct UncommittedMessages {
@@ -103,14 +77,10 @@ impl PipelineState {
         let topic = self.topics.get_including_idle(&key).filter(|_| key.non_persistent);
         let max_bytes = topic.as_ref().map_or(MAX_WATCHED_BYTES, |topic| topic.quota_bytes());
         let queue = &mut background.add_topic(&key).in_memory;
-        queue.bytes += message.bytes();
-        queue.messages.push_back(message);
-        while queue.bytes as u64 > max_bytes && queue.messages.len() > 1 {
-            queue.pop();
-            if let Some(topic) = &topic {
-                messages_dropped("lag").increment(topic.active_consumer_count() as u64);
-                self.topics.record_queue_loss(&key, LossReason::Lag, 1);
-            }
+        let lost = queue.push(message, max_bytes);
+        if let Some(topic) = topic.filter(|_| lost > 0) {
+            messages_dropped("lag").increment(lost * topic.active_consumer_count() as u64);
+            self.topics.record_queue_loss(&key, LossReason::Lag, lost);
         }
     }
 
@@ -136,9 +106,9 @@ impl PipelineState {
     fn next_evaluation(&self, queue: &mut MemoryQueue, max_messages: usize) -> Evaluation {
         let mut routed = Vec::new();
         let mut stored = Vec::new();
-        let bytes_before = queue.bytes;
+        let bytes_before = queue.bytes();
         while routed.len() < max_messages
-            && bytes_before - queue.bytes < MAX_BATCH_BYTES
+            && bytes_before - queue.bytes() < MAX_BATCH_BYTES
             && let Some(WaitingMessage(mut message, results)) = queue.pop()
         {
             let Some(route) = self.routes.get(&message.original.tenant, message.route.id) else { continue };
