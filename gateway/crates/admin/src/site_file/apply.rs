@@ -20,8 +20,9 @@ use tidegate_server::http::caller::Caller;
 use super::document::{self, ItemKind, SiteFileItem};
 use super::field_errors::{DocumentError, FieldErrors};
 use super::hash::record_file;
-use super::item_records::{DescribedItems, ItemRecords, Occasion, described_items};
+use super::item_records::{DescribedItems, ItemRecords, described_items};
 use super::journal::{self, ApplyOptions, JournalEntry, PlanSize};
+use super::occasion::Occasion;
 use super::plan::{AttachedFile, ChangeOrder, DataPolicy, ItemNames, PlannedStep, Planner};
 use super::report::{ChangeAction, SiteFileReport};
 use super::{

@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
@@ -22,6 +21,7 @@ use tidegate_server::http::open_enum::OpenEnum;
 use tidegate_store::Statement;
 
 use super::document::{ItemKind, SiteFileItem};
+use super::occasion::Occasion;
 use super::plan::{ItemNames, Planner};
 use crate::AdminState;
 
@@ -38,19 +38,6 @@ struct ItemRecord {
     /// False only if a file has disabled the item, so that a later file may enable it.
     is_enabled: bool,
     has_been_in_startup_file: bool,
-}
-
-/// How a file is applied.
-#[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub(super) enum Occasion {
-    #[default]
-    Request,
-    /// A request that accepts the leftovers as items of their own.
-    RequestToKeep,
-    Startup,
-    /// A revision of the central gateway, or the set-up from before a failed one.
-    Revision,
 }
 
 /// The items that were in the startup file at an earlier start, but no longer are.

@@ -23,7 +23,7 @@ use tidegate_store::{Statement, WriteEffect};
 
 use super::document::ItemKind;
 use super::hash::ShortHash;
-use super::item_records::Occasion;
+use super::occasion::Occasion;
 use super::plan::{AttachedFile, DataPolicy, ItemNames};
 use super::{FILE_SECTIONS, PLUGIN_CONTENT};
 use crate::AdminState;

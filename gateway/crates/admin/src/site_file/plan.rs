@@ -24,7 +24,7 @@ use tidegate_server::http::open_enum::OpenEnum;
 use super::control::ControlPlan;
 use super::document::ItemKind;
 use super::field_errors::{DocumentPath, FieldErrors, Fields};
-use super::item_records::Occasion;
+use super::occasion::Occasion;
 use super::report::{ChangeAction, ReportedChange, UndescribedItem};
 use super::table_step::TableStep;
 use crate::AdminState;

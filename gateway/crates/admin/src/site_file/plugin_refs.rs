@@ -18,7 +18,7 @@ use tidegate_plugin::{Plugin, TrialRunner, World, built_ins};
 
 use super::document::ItemKind;
 use super::field_errors::{DocumentPath, to_text};
-use super::item_records::Occasion;
+use super::occasion::Occasion;
 use super::plan::Planner;
 use super::planned_plugin::{PlannedPluginRef, render_as_stored, render_ref};
 
