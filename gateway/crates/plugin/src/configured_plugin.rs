@@ -12,13 +12,14 @@ use tidegate_base::message::{Message, SourceId, Tenant};
 
 use super::calls::outcome::{BatchResults, PluginFault, Verdict};
 use super::faults::usage_and_failures::UsageCounters;
+use super::memory::reservation::{MemoryNeed, Reservation};
 use super::model::settable::{CommandSupport, Settable};
 use super::model::source_key::SourceKey;
 use super::sandbox::instance_cache::{StatefulPermit, state_lost_counter};
 use super::uses::registry::UseLease;
 use super::uses::shared_call::SharedCall;
 use super::workers::pace::Pace;
-use super::{Plugin, PluginUsage, PluginUse, StateStore, UseItem, UseKey};
+use super::{MemoryBudget, Plugin, PluginUsage, PluginUse, StateAccount, StateStore, UseItem, UseKey};
 
 /// The handle of one [`PluginUse`]. Handles are equal if they share a live instance, which needs the same plugin,
 /// settings, tenant and audience. A plugin that may keep state in its instance gets one per subscription, and holds a
@@ -29,6 +30,7 @@ pub struct PluginInstance(
     #[expect(dead_code, reason = "held so that the permit is released on drop")] Option<Arc<StatefulPermit>>,
     pub(super) CallOptions,
     Option<Arc<UseLease>>,
+    Option<Arc<Reservation>>,
 );
 
 /// Which uses may share a live instance. Whatever a guest declares, it can keep data from one call for the next.
@@ -96,11 +98,25 @@ pub(super) struct InstanceKey {
     pub(super) commands: CommandSupport,
     /// See [`crate::ReplayInstances`].
     pub(super) is_replay: bool,
+    pub(super) budget: MemoryBudget,
+    pub(super) memory_need: MemoryNeed,
 }
 
 impl PluginInstance {
     pub(super) fn new(key: InstanceKey, permit: Option<StatefulPermit>) -> Self {
-        Self(Arc::new(key), permit.map(Arc::new), CallOptions::default(), None)
+        Self(Arc::new(key), permit.map(Arc::new), CallOptions::default(), None, None)
+    }
+
+    /// Returns a handle that keeps the use's share of the memory budget.
+    pub(super) fn with_reservation(mut self, reservation: Reservation) -> Self {
+        self.4 = Some(Arc::new(reservation));
+        self
+    }
+
+    /// Opens an account for the state and keys that the gateway keeps for this use.
+    #[must_use]
+    pub fn state_account(&self) -> StateAccount {
+        self.0.budget.state_account(self.plugin_use().memory_owner())
     }
 
     /// Returns a handle that keeps its use in existence.
@@ -148,7 +164,7 @@ impl PluginInstance {
 
     /// A handle for use as a lookup key, which holds neither the permit nor the use in existence.
     pub(super) fn without_permit(&self) -> Self {
-        Self(Arc::clone(&self.0), None, CallOptions::default(), None)
+        Self(Arc::clone(&self.0), None, CallOptions::default(), None, None)
     }
 
     /// Returns a handle whose calls use this state. Without a store, the state is empty and changes are lost.
@@ -414,6 +430,7 @@ impl PluginInstance {
 impl InstanceKey {
     pub(super) fn new(
         hasher: &RandomState,
+        budget: &MemoryBudget,
         tenant: &Tenant,
         plugin: &Plugin,
         settings: &str,
@@ -443,6 +460,8 @@ impl InstanceKey {
             source_key: None,
             commands: CommandSupport::default(),
             is_replay: false,
+            budget: budget.clone(),
+            memory_need: MemoryNeed::default(),
         }
     }
 

@@ -18,6 +18,7 @@
 //! - [`Plugin`]: loaded code. [`PluginInstance`]: that code with its settings, ready to be called.
 //! - [`PluginUse`]: the faults, quarantine and CPU time of one plugin with its settings in one item.
 //! - [`LiveDriver`], [`ExpressionBatch`] and [`TrialRunner`]: for drivers, the expressions of rules, and trials.
+//! - [`MemoryBudget`]: the memory of all plugins together. A [`StateAccount`] counts the state of one use.
 //! - [`ReplayInstances`]: copies of a subscription's plugins, for replaying history.
 //! - [`model`]: the types in which decoders and drivers describe devices, values and commands.
 
@@ -29,6 +30,7 @@ mod faults;
 mod host;
 pub mod loading;
 mod manager;
+mod memory;
 pub mod model;
 mod recent_logs;
 mod replay_instances;
@@ -69,6 +71,9 @@ pub use self::loading::built_ins::{BuiltInPlugin, built_ins, is_reserved_name};
 pub use self::loading::linked_plugin::{Plugin, PluginId, WeakPlugin, World};
 use self::manager::configure_error;
 pub use self::manager::{MAX_SCRIPT_BYTES, PluginSource, Plugins};
+pub use self::memory::budget::MemoryBudget;
+pub use self::memory::report::{MemoryOwner, MemoryRefusal, MemoryShortage, MemorySize, MemoryUsage, ShortageEffect};
+pub use self::memory::state_account::{StateAccount, StateKind};
 pub use self::model::announcement::{
     AnnouncedCommand, AnnouncedDevice, AnnouncedEntity, AnnouncedValue, Announcement, AvailabilityMode, Binding,
     EntityAvailability, TopicBinding, UnusableEntity,

@@ -26,7 +26,7 @@ use super::settings_error::prefix_field_name;
 use super::uses::registry::UseLease;
 use super::workers::pool::WorkerPool;
 use super::{
-    BatchResults, BuiltInPlugin, CachedVerdicts, DeviceDirectory, NewBody, Plugin, PluginError, PluginFault, PluginId,
+    BatchResults, BuiltInPlugin, CachedVerdicts, DeviceDirectory, MemoryBudget, NewBody, Plugin, PluginError, PluginFault, PluginId,
     PluginInstance, PluginLimits, PluginUsage, PluginUse, Quarantine, RecentLog, SourceDirectory, StatefulOutcome,
     TableDirectory, TrialResult, TrialRunner, UseItem, World,
 };
@@ -35,8 +35,8 @@ use super::{
 pub const MAX_SCRIPT_BYTES: usize = 1 << 20;
 /// Replaces [`PluginLimits::settings_bytes`] for drivers, whose settings contain register maps.
 const MAX_DRIVER_SETTINGS_BYTES: usize = 512 << 10;
-/// How many times to try to acquire a permit for a stateful instance, and the delay between attempts. A subscription
-/// that was just deleted holds its permit until its last in-flight message is done.
+/// How many times to try to acquire the permit and the memory of a new use, and the delay between attempts. A
+/// subscription that was just deleted holds both until its last in-flight message is done.
 const PERMIT_ATTEMPTS: usize = 10;
 const PERMIT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -229,7 +229,8 @@ impl Plugins {
     ///
     /// # Errors
     /// [`PluginError::Settings`] if the guest rejects the settings; [`PluginError::Fault`] if it fails on them;
-    /// [`PluginError::TooManyStatefulInstances`] if it keeps state and the limit is reached.
+    /// [`PluginError::TooManyStatefulInstances`] if it keeps state and the limit is reached;
+    /// [`PluginError::NoMemory`] if its share does not fit the budget.
     pub async fn configure(
         &self,
         tenant: &Tenant,
@@ -238,25 +239,30 @@ impl Plugins {
         item: impl Into<UseItem>,
     ) -> Result<PluginInstance, PluginError> {
         let (key, lease, keeps_state) = self.validate_settings(tenant, plugin, settings, item.into()).await?;
-        if !keeps_state {
-            return Ok(PluginInstance::new(key, None).with_lease(lease));
-        }
         let stateful_limit = self.0.pool.stateful_limit();
-        for attempt in 0..PERMIT_ATTEMPTS {
-            if attempt > 0 {
-                tokio::time::sleep(PERMIT_RETRY_INTERVAL).await;
+        let try_admit = |key: &InstanceKey| {
+            let too_many = || PluginError::TooManyStatefulInstances(stateful_limit.max());
+            let permit = keeps_state.then(|| stateful_limit.try_acquire().ok_or_else(too_many)).transpose()?;
+            let reservation = self.memory().try_reserve(key.hash, &key.plugin_use.memory_owner(), key.memory_need)?;
+            Ok::<_, PluginError>((permit, reservation))
+        };
+        let mut attempt = 1;
+        let (permit, reservation) = loop {
+            match try_admit(&key) {
+                Ok(admitted) => break admitted,
+                Err(error) if attempt == PERMIT_ATTEMPTS => return Err(error),
+                Err(_) => attempt += 1,
             }
-            if let Some(permit) = stateful_limit.try_acquire() {
-                return Ok(PluginInstance::new(key, Some(permit)).with_lease(lease));
-            }
-        }
-        Err(PluginError::TooManyStatefulInstances(stateful_limit.max()))
+            tokio::time::sleep(PERMIT_RETRY_INTERVAL).await;
+        };
+        Ok(PluginInstance::new(key, permit).with_lease(lease).with_reservation(reservation))
     }
 
-    /// Like [`Plugins::configure`] for an existing subscription, which may exceed the limit on stateful instances.
+    /// Like [`Plugins::configure`] for an existing subscription, which may exceed the limit on stateful instances
+    /// and the memory budget.
     ///
     /// # Errors
-    /// Those of [`Plugins::configure`], except for that limit.
+    /// Those of [`Plugins::configure`], except for those limits.
     pub async fn configure_existing(
         &self,
         tenant: &Tenant,
@@ -265,8 +271,15 @@ impl Plugins {
         item: impl Into<UseItem>,
     ) -> Result<PluginInstance, PluginError> {
         let (key, lease, keeps_state) = self.validate_settings(tenant, plugin, settings, item.into()).await?;
-        Ok(PluginInstance::new(key, keeps_state.then(|| self.0.pool.stateful_limit().force_acquire()))
-            .with_lease(lease))
+        let permit = keeps_state.then(|| self.0.pool.stateful_limit().force_acquire());
+        let reservation = self.memory().reserve_existing(key.hash, &key.plugin_use.memory_owner(), key.memory_need);
+        Ok(PluginInstance::new(key, permit).with_lease(lease).with_reservation(reservation))
+    }
+
+    /// The budget for the memory of all plugins.
+    #[must_use]
+    pub fn memory(&self) -> &MemoryBudget {
+        &self.0.pool.services().memory
     }
 
     /// Logs a warning if there are more stateful instances than `plugins.instances` allows.
@@ -295,7 +308,7 @@ impl Plugins {
             let lease = self.quarantine().uses.lease(candidate.0.use_key(item.clone()));
             let key = |owner| InstanceKey {
                 plugin_use: Arc::clone(&lease.plugin_use),
-                ..InstanceKey::new(&self.0.hasher, tenant, plugin, settings, owner)
+                ..InstanceKey::new(&self.0.hasher, self.memory(), tenant, plugin, settings, owner)
             };
             if plugin.load_fault().is_some() {
                 return Ok((key(None), lease, false));
@@ -317,6 +330,7 @@ impl Plugins {
             }
             key.source_key = properties.source_key;
             key.commands = properties.commands;
+            key.memory_need = properties.memory;
             // Whether a script's state stays in its instance shows only when it runs.
             if keeps_state && !plugin.is_script() {
                 key.plugin_use.counters.record_instance_state();
@@ -377,7 +391,7 @@ impl Plugins {
         if settings.len() > limit {
             return Err(PluginError::Settings(format!("the settings are longer than {limit} bytes").into()));
         }
-        Ok(PluginInstance::new(InstanceKey::new(&self.0.hasher, tenant, plugin, settings, None), None))
+        Ok(PluginInstance::new(InstanceKey::new(&self.0.hasher, self.memory(), tenant, plugin, settings, None), None))
     }
 
     /// Calls filters, bypassing the verdict cache. Returns a verdict for each message of each batch, in order; `true`

@@ -151,6 +151,7 @@ pub(super) const KEYS: &[(&str, ValueRule)] = &[
     ("plugins.builtin_dir", ValueRule::Path),
     ("plugins.compiled_dir", ValueRule::Path),
     ("plugins.engine", ValueRule::Choice(&["auto", "cranelift", "pulley"])),
+    ("plugins.total_memory_bytes", ValueRule::Number(8 * MIB..=MAX_BUDGET_BYTES)),
     ("plugins.memory_bytes", ValueRule::Number(64 * KIB..=GIB)),
     ("plugins.script_memory_bytes", ValueRule::Number(64 * KIB..=GIB)),
     ("plugins.stack_bytes", ValueRule::Number(16 * KIB..=8 * MIB)),

@@ -17,8 +17,10 @@ impl Config {
         let mut defaults = Self::for_profile(self.limits.profile);
         defaults.limits.profile = Self::default().limits.profile;
         defaults.adapt_to_engine(self.plugins.engine);
+        let values = self.values();
+        defaults.adapt_to_plugin_limits(|key| values.get(key)?.as_u64()?.try_into().ok());
         let defaults = defaults.values();
-        let changed = self.values().into_iter().filter(|(key, value)| defaults.get(key) != Some(value));
+        let changed = values.into_iter().filter(|(key, value)| defaults.get(key) != Some(value));
         changed.map(|(key, value)| (key, without_login(value).to_string())).collect()
     }
 

@@ -140,6 +140,7 @@ impl Default for PluginsConfig {
             engine: PluginEngine::Auto,
             builtin_dir: None,
             compiled_dir: None,
+            total_memory_bytes: 256 * MIB,
             memory_bytes: 64 * MIB,
             script_memory_bytes: 32 * MIB,
             stack_bytes: 256 * KIB,
@@ -164,7 +165,7 @@ impl Default for PluginsConfig {
             state_bytes: 64 * KIB,
             state_sources: 100_000,
             state_total_bytes: 32 * MIB,
-            state_memory_bytes: 64 * MIB,
+            state_memory_bytes: 128 * MIB,
             wakeups_per_second: 2_000,
         }
     }

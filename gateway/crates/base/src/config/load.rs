@@ -107,6 +107,7 @@ impl Config {
         let explicit = builder.build().map_err(merge_error)?;
         let mut defaults = Self::for_profile(explicit.get("limits.profile").unwrap_or_default());
         defaults.adapt_to_engine(explicit.get("plugins.engine").unwrap_or_default());
+        defaults.adapt_to_plugin_limits(|key| explicit.get(key).ok());
         let is_lan = explicit.get_bool("network.lan").unwrap_or_default();
         if explicit.get_bool("network.tls").unwrap_or_default() {
             defaults.enable_tls(is_lan);
@@ -412,6 +413,18 @@ mod tests {
         assert_eq!(config.changed_settings().into_keys().collect::<Vec<_>>(), ["plugins.engine"]);
         let explicit = from_both("[plugins]\ncall_ms = 50", &[interpreter]).unwrap();
         assert_eq!(limits(&explicit), (50, 20_000));
+    }
+
+    #[test]
+    fn default_budget_of_plugins_follows_the_limits_within_it() {
+        let total_mib = |text| from_both(text, &[]).unwrap().plugins.total_memory_bytes >> 20;
+        assert_eq!(total_mib("[plugins]\nmemory_bytes = 1048576"), 256);
+        assert_eq!(total_mib("[plugins]\nmemory_bytes = 268435456"), 832);
+        assert_eq!(total_mib("[plugins]\nstate_memory_bytes = 268435456"), 512);
+        assert_eq!(total_mib("[plugins]\ninstances = 2000"), 756);
+        assert_eq!(total_mib("[plugins]\ninstances = 2000\ntotal_memory_bytes = 16777216"), 16);
+        let config = from_env(&[("TIDEGATE_PLUGINS__INSTANCES", "2000")]).unwrap();
+        assert_eq!(config.changed_settings().into_keys().collect::<Vec<_>>(), ["plugins.instances"]);
     }
 
     #[test]

@@ -39,6 +39,27 @@ impl Config {
         }
     }
 
+    /// Raises the default of `plugins.total_memory_bytes`, so that a limit within it still has its effect if it is set
+    /// above its own default. `explicit` returns the value of a key that is set.
+    pub(super) fn adapt_to_plugin_limits(&mut self, explicit: impl Fn(&str) -> Option<usize>) {
+        /// The budget reserves only about half of its memory for uses.
+        const BUDGET_PER_BYTE: usize = 2;
+        const SCRIPT_INSTANCE_BYTES: usize = 512 * KIB;
+        const MAX_DEFAULT: usize = 4_000 * MIB;
+        let plugins = &mut self.plugins;
+        let increase = |key, default: usize| explicit(key).unwrap_or(0).saturating_sub(default);
+        let per_instance = increase("plugins.memory_bytes", plugins.memory_bytes)
+            .max(increase("plugins.script_memory_bytes", plugins.script_memory_bytes));
+        let increases = [
+            // One such instance must fit beside the overdraft for another.
+            per_instance.saturating_add(per_instance / 2),
+            increase("plugins.state_memory_bytes", plugins.state_memory_bytes),
+            increase("plugins.instances", plugins.instances).saturating_mul(SCRIPT_INSTANCE_BYTES / BUDGET_PER_BYTE),
+        ];
+        let add = |total: usize, bytes: usize| total.saturating_add(bytes.saturating_mul(BUDGET_PER_BYTE));
+        plugins.total_memory_bytes = increases.into_iter().fold(plugins.total_memory_bytes, add).min(MAX_DEFAULT);
+    }
+
     /// Applies the defaults of `network.lan`. IPv6 stays closed, because its addresses are often public.
     pub(super) fn open_to_lan(&mut self) {
         let on_all_interfaces = |port: u16| ListenAddr::At((Ipv4Addr::UNSPECIFIED, port).into());
@@ -75,12 +96,13 @@ impl Config {
         config.mqtt.sessions_per_tenant = 1_000;
         config.mqtt.queue_bytes = MIB;
         config.backlog.tail_bytes = MIB;
+        config.plugins.total_memory_bytes = 96 * MIB;
         config.plugins.instances = 100;
         config.plugins.memory_bytes = 16 * MIB;
         config.plugins.script_memory_bytes = 8 * MIB;
         config.plugins.max_bytes = 4 * MIB as u64;
         config.plugins.tenant_bytes = 64 * MIB as u64;
-        config.plugins.state_memory_bytes = 32 * MIB;
+        config.plugins.state_memory_bytes = 48 * MIB;
         // Compiling the JavaScript engine allocates 160 MiB, of which half is used.
         config.plugins.compile_bytes = 192 * MIB as u64;
         config.rules.max_rules = 2_000;

@@ -35,15 +35,16 @@ const SMALL_PROFILE_EFFECTS: &[(&str, &str, &str)] = &[
     ("mqtt.sessions_per_tenant", "A tenth, depending on the subscriptions", "Fewer persistent sessions."),
     ("mqtt.queue_bytes", "17 MB → 1 MB per session", "Offline and slow clients lose messages sooner."),
     ("backlog.tail_bytes", "17 MB → 1 MB", "Lagging consumers read from disk sooner, which is slower."),
+    ("plugins.total_memory_bytes", "268 MB → 101 MB, for all plugins and tables", "Fewer large plugins and tables."),
     (
         "plugins.instances",
-        "100 MB → 10 MB (0.1 MB each, 0.3 MB for JavaScript)",
+        "100 MB → 10 MB (0.1 MB each, 0.5 MB for JavaScript)",
         "Fewer stateful plugins. Slower if subscriptions use many different plugin settings.",
     ),
     ("plugins.memory_bytes", "67 MB → 17 MB per component", "Too little for components from jco."),
     ("plugins.max_bytes", "34 MB → 4 MB per upload", "No components from Python or jco."),
     ("plugins.tenant_bytes", "179 MB → 89 MB for a site file with plugins", "Fewer versions of large plugins."),
-    ("plugins.state_memory_bytes", "67 MB → 34 MB", "Less state and fewer keys."),
+    ("plugins.state_memory_bytes", "134 MB → 50 MB", "Less state and fewer keys."),
     ("plugins.script_memory_bytes", "34 MB → 8 MB per script", "JavaScript plugins can keep less data."),
     (
         "plugins.compile_bytes",

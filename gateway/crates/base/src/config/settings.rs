@@ -416,6 +416,10 @@ pub struct PluginsConfig {
     /// Directory with [precompiled plugins](#compile-plugins-elsewhere), which the gateway then does not need to
     /// compile. It must be writable only by root or the gateway's user.
     pub compiled_dir: Option<PathBuf>,
+    /// The [budget](plugins.md#memory) for the instances, state, keys and lookup tables of all plugins together. A new
+    /// use or table that does not fit is refused. The default rises by what higher values of `plugins.memory_bytes`,
+    /// `plugins.script_memory_bytes`, `plugins.state_memory_bytes` and `plugins.instances` need.
+    pub total_memory_bytes: usize,
     /// Maximum memory of one instance. Requesting more is a failure.
     pub memory_bytes: usize,
     /// Maximum memory of one instance of a JavaScript plugin. The JavaScript engine itself needs about 1.5 MB.
@@ -435,9 +439,10 @@ pub struct PluginsConfig {
     /// Maximum number of stateful instances, which can [keep state in their memory](plugins.md#state-in-the-instance),
     /// across all subscriptions and tenants. A subscription that would exceed it is refused. The gateway also caches up
     /// to this many stateless instances. If more are needed, some are recreated for each message, which costs CPU time.
-    /// An instance uses about 0.1 MB, or 0.3 MB for JavaScript.
+    /// An instance uses about 0.1 MB, or 0.5 MB for JavaScript.
     pub instances: usize,
-    /// An unused stateless instance is removed after this time. A stateful instance lives as long as its subscription.
+    /// An unused stateless instance is removed after this time. A stateful instance lives as long as its subscription,
+    /// unless [memory](plugins.md#memory) is short.
     pub idle_seconds: u64,
     /// Maximum size of a component, whether uploaded or in `plugins.builtin_dir`. A larger one is refused. Python
     /// components need about 20 MB.
@@ -484,8 +489,8 @@ pub struct PluginsConfig {
     /// Maximum state of all sources and keys together, per input or subscription. It is kept in memory. Exceeding it
     /// is a fault of the message.
     pub state_total_bytes: usize,
-    /// Maximum [state](plugins.md#state) of the plugins of all subscriptions together. Exceeding it is a fault of the
-    /// message.
+    /// Maximum [state](plugins.md#state) and keys of all plugins together, beyond the share that each use has. One use
+    /// can take two thirds of what the others leave. Exceeding it is a fault of the message.
     pub state_memory_bytes: usize,
     /// Maximum timers that run per second and subscription. Further timers run late.
     pub wakeups_per_second: u32,

@@ -128,6 +128,10 @@ impl PluginCaller {
             log.append(&mut live.take_log());
             let results = results?.into_iter().map(|result| result.map(Into::into)).collect();
             memory_bytes = live.memory_bytes();
+            if !live.charge_mut().settle_trial() {
+                let reason = "other plugins leave too little memory for this trial (plugins.total_memory_bytes)";
+                return Err(PluginFault::Unavailable(reason.into()));
+            }
             Ok((results, live))
         };
         let (results, live) = match call() {

@@ -49,6 +49,7 @@ impl Plugins {
         let live = self.0.pool.run_on_own_worker(instance, |Worker { caller, .. }, instance| {
             instance.0.usage.record_instantiation();
             let live = caller.instantiate(instance, caller.limits.configure_timeout());
+            let live = live.and_then(|mut live| settle_memory(&mut live).map(|()| live));
             live.map(Box::new).inspect_err(|fault| report_fault(caller, instance, fault))
         });
         let live = Some(live.await??);
@@ -95,6 +96,7 @@ impl LiveDriver {
             live.begin_call(stopwatch, caller.limits.call_timeout());
             live.store.data_mut().set_clock(|| Clock::system().now_ms());
             let step = driver::handle(&mut live, &event, elapsed_ms, &commands);
+            let step = settle_memory(&mut live).and(step);
             let host = live.store.data_mut();
             host.flush_wasi_output(step.is_err());
             if let Err(fault) = &step {
@@ -138,6 +140,11 @@ impl LiveDriver {
         key.usage.record_cpu_time(cpu_time);
         key.plugin_use.counters.record_cpu_time(cpu_time);
     }
+}
+
+/// Fails if the driver has grown so much that it must give way to other plugins.
+fn settle_memory(live: &mut LiveInstance) -> Result<(), PluginFault> {
+    if live.charge_mut().settle_driver() { Ok(()) } else { Err(PluginFault::Memory) }
 }
 
 fn report_fault(caller: &PluginCaller, instance: &PluginInstance, fault: &PluginFault) {

@@ -10,7 +10,7 @@ use tidegate_base::reading::NamedDiscreteValues;
 
 use crate::model::announcement::{AnnouncedValue, Announcement, Binding};
 use crate::model::decoded_object::DecodedObject;
-use crate::{CommandAcknowledgement, DecoderNotices, KeyWrite, PluginId, SettableDeclaration};
+use crate::{CommandAcknowledgement, DecoderNotices, KeyWrite, MemoryRefusal, PluginId, SettableDeclaration};
 
 /// Why a plugin returned no result for a message. The texts come from the guest or from wasmtime. They are truncated
 /// and contain no file paths.
@@ -310,6 +310,9 @@ pub enum PluginError {
          limit, or use the plugin in one subscription for many devices"
     )]
     TooManyStatefulInstances(usize),
+    /// The share of a new use does not fit the memory budget.
+    #[error(transparent)]
+    NoMemory(#[from] MemoryRefusal),
     /// The wasmtime engine or a thread could not be started.
     #[error("plugins could not be started: {0}")]
     Start(String),

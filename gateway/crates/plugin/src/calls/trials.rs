@@ -72,7 +72,7 @@ struct BatchCheck {
 }
 
 impl TrialRunner {
-    pub(crate) fn new(plugins: Plugins, instance: PluginInstance, live: LiveInstance) -> Self {
+    pub(crate) fn new(plugins: Plugins, instance: PluginInstance, mut live: LiveInstance) -> Self {
         let interest = live.interest();
         let InstanceProperties { source_key, commands, takes_batches, .. } = live.properties();
         let store = Arc::new(MemoryStore::default());
@@ -80,7 +80,7 @@ impl TrialRunner {
             plugins,
             instance: instance.with_store(store.clone()),
             store,
-            live: Some(live),
+            live: live.charge_mut().settle_trial().then_some(live),
             interest,
             batch_check: BatchCheck { is_finished: !takes_batches, ..BatchCheck::default() },
             source_key: source_key.unwrap_or_default(),

@@ -32,7 +32,7 @@ use crate::sandbox::bindings::transform::tidegate::plugin::content_type;
 use crate::sandbox::cpu_time::{CpuBudget, CpuStopwatch};
 use crate::sandbox::memory_limiter::MemoryLimiter;
 use crate::{
-    DecoderNotices, DeviceDirectory, PluginFault, PluginId, PluginInstance, PluginLimits, ReportedValues, ScriptModule,
+    DecoderNotices, DeviceDirectory, MemoryBudget, PluginFault, PluginId, PluginInstance, PluginLimits, ReportedValues, ScriptModule,
     SourceDirectory, TableDirectory, World,
 };
 
@@ -40,13 +40,26 @@ use crate::{
 const MAX_TEXT_BYTES: usize = 512;
 
 /// What all guests share. The directories are set after the workers have started, if at all.
-#[derive(Default)]
 pub(crate) struct HostServices {
     pub(crate) sources: OnceLock<Arc<dyn SourceDirectory>>,
     pub(crate) devices: OnceLock<Arc<dyn DeviceDirectory>>,
     pub(crate) tables: OnceLock<Arc<dyn TableDirectory>>,
     pub(crate) site_zones: RwLock<HashMap<Tenant, TimeZone>>,
     pub(crate) logs: RecentLogs,
+    pub(crate) memory: MemoryBudget,
+}
+
+impl HostServices {
+    pub(crate) fn new(limits: &PluginLimits) -> Self {
+        Self {
+            sources: OnceLock::new(),
+            devices: OnceLock::new(),
+            tables: OnceLock::new(),
+            site_zones: RwLock::default(),
+            logs: RecentLogs::default(),
+            memory: MemoryBudget::new(limits),
+        }
+    }
 }
 
 pub(crate) type SharedServices = Arc<HostServices>;
@@ -189,7 +202,7 @@ impl HostState {
         let plugin = instance.plugin();
         Self {
             is_driver: plugin.world() == World::Driver,
-            limiter: MemoryLimiter::new(limits, plugin.0.is_script()),
+            limiter: MemoryLimiter::new(instance, limits),
             budget: CpuBudget::new(CpuStopwatch::start_cached(), Duration::ZERO),
             batch: None,
             raw_message: None,

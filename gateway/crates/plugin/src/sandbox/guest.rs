@@ -27,6 +27,8 @@ use crate::host::driver::state::DriverCall;
 use crate::host::functions::{CallBatch, CallInput, HostState, SharedServices, truncate};
 use crate::host::json_pointer as pointer;
 use crate::host::json_pointer::PointerSet;
+use crate::memory::instance_charge::InstanceCharge;
+use crate::memory::reservation::MemoryNeed;
 use crate::model::settable::CommandSupport;
 use crate::model::source_key::SourceKey;
 use crate::{Interest, LogLine, PluginFault, PluginInstance, PluginLimits, ScriptModule, World};
@@ -170,6 +172,7 @@ impl LiveInstance {
         }
         set_deadline(&mut self.store, CpuStopwatch::start(), timeout);
         self.store.data_mut().log.user = instance.0.configured_for;
+        self.store.data_mut().limiter.charge.transfer(instance.0.hash);
         let scripting = runner.tidegate_script_runner_scripting();
         matches!(load_script(runner, &mut self.store, *world, script), Ok(Ok(())))
             && matches!(scripting.call_configure(&mut self.store, instance.settings()), Ok(Ok(false)))
@@ -182,12 +185,34 @@ impl LiveInstance {
                 Guest::Filter(_, interest, _) if !self.has_imports && depends_only_on_kind(interest)
             ),
             keeps_state: self.guest.state() == State::PerSource,
-            uses_store: self.store.data().state.is_enabled || matches!(self.guest, Guest::Script(.., true)),
+            uses_store: self.uses_store(),
+            memory: self.memory_need(),
             takes_batches: self.takes_batches(),
             is_slow_to_configure: self.is_slow_to_configure,
             source_key: if let Guest::Decoder(_, key) = &self.guest { Some(key.clone()) } else { None },
             commands: self.commands.clone(),
         }
+    }
+
+    fn memory_need(&self) -> MemoryNeed {
+        let host = self.store.data();
+        MemoryNeed {
+            instance_bytes: host.limiter.charge.bytes(),
+            is_pinned: self.has_instance_state() || host.is_driver,
+            has_state: self.uses_store() || host.world.has_stored_state(),
+        }
+    }
+
+    pub(crate) fn charge(&self) -> &InstanceCharge {
+        &self.store.data().limiter.charge
+    }
+
+    pub(crate) fn charge_mut(&mut self) -> &mut InstanceCharge {
+        &mut self.store.data_mut().limiter.charge
+    }
+
+    fn uses_store(&self) -> bool {
+        self.store.data().state.is_enabled || matches!(self.guest, Guest::Script(.., true))
     }
 
     /// Whether the guest gets several messages per call. It must be stateless, so that a failed call can be repeated
@@ -295,6 +320,7 @@ pub(crate) struct InstanceProperties {
     /// How a decoder tells sources apart.
     pub(crate) source_key: Option<Arc<SourceKey>>,
     pub(crate) commands: CommandSupport,
+    pub(crate) memory: MemoryNeed,
 }
 
 fn depends_only_on_kind(interest: &filtering::Interest) -> bool {

@@ -1,27 +1,32 @@
 //! The live instances of one worker thread.
 //!
-//! Stateful instances live as long as their subscription, and [`StatefulLimit`] bounds their number. Stateless
-//! instances are cached up to a capacity, and are evicted from the tenant that has the most.
+//! Stateful instances live as long as their subscription, unless memory is short, and [`StatefulLimit`] bounds their
+//! number. Stateless instances are cached up to a capacity, and are evicted from the tenant that has the most.
 //!
 //! A filter that loses its state lets the wrong messages through, so a subscription that would exceed the limit is
 //! refused. If a database already exceeds it, the least recently used instance loses its state.
 //!
 //! The cache is not a plain LRU cache: messages call the instances in a cycle, so LRU would evict each one just before
 //! its next use. Instead, a full cache admits only a few of the new instances.
+//!
+//! Each cache has a lock, which other threads take only to drop an instance for the memory budget, or to fetch a
+//! stateful instance whose use has moved to them. An instance is outside the cache while it is called.
 
 use std::collections::HashMap;
 use std::num::NonZeroUsize;
-use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use lru::LruCache;
 use metrics::{Counter, counter};
+use parking_lot::Mutex;
 use tidegate_base::message::Tenant;
 
 use super::guest::LiveInstance;
-use crate::{Plugin, PluginInstance};
+use crate::memory::eviction::{EvictionClass, EvictionRank, IdleInstances, Lack, SMALL_INSTANCE_BYTES};
+use crate::{MemoryBudget, Plugin, PluginInstance};
 
 /// When the cache is full and the tenant with the most instances adds another, only one in this many is admitted. It
 /// replaces that tenant's least recently used instance.
@@ -33,6 +38,8 @@ const MAX_SPARES: NonZeroUsize = NonZeroUsize::new(8).expect("not zero");
 pub(crate) struct StatefulLimit {
     in_use: AtomicUsize,
     max: usize,
+    /// The caches of all threads, one of which may have a given stateful instance.
+    caches: Mutex<Vec<Weak<Mutex<CachedInstances>>>>,
 }
 
 /// A permit from [`StatefulLimit`]. It is acquired when an instance is configured for a subscription, and released with
@@ -41,7 +48,7 @@ pub(crate) struct StatefulPermit(Arc<StatefulLimit>);
 
 impl StatefulLimit {
     pub(crate) fn new(max: usize) -> Arc<Self> {
-        Arc::new(Self { in_use: AtomicUsize::new(0), max })
+        Arc::new(Self { in_use: AtomicUsize::new(0), max, caches: Mutex::default() })
     }
 
     pub(crate) fn try_acquire(self: &Arc<Self>) -> Option<StatefulPermit> {
@@ -73,6 +80,108 @@ impl Drop for StatefulPermit {
 
 /// See the module documentation.
 pub(crate) struct InstanceCache {
+    instances: Arc<Mutex<CachedInstances>>,
+    stateful_limit: Arc<StatefulLimit>,
+    budget: MemoryBudget,
+}
+
+impl InstanceCache {
+    pub(crate) fn new(
+        capacity: NonZeroUsize,
+        idle_timeout: Duration,
+        stateful_limit: Arc<StatefulLimit>,
+        budget: &MemoryBudget,
+    ) -> Self {
+        let instances = Arc::new(Mutex::new(CachedInstances::new(capacity, idle_timeout, stateful_limit.clone())));
+        let weak = Arc::downgrade(&instances);
+        stateful_limit.caches.lock().push(weak.clone());
+        budget.register(weak);
+        Self { instances, stateful_limit, budget: budget.clone() }
+    }
+
+    /// Removes an instance from the cache for a call. A stateful one may come from the cache of another thread.
+    pub(crate) fn take(&mut self, instance: &PluginInstance) -> Option<LiveInstance> {
+        if !instance.keeps_state() {
+            return self.instances.lock().stateless.take(instance);
+        }
+        let own = self.instances.lock().stateful.take(instance);
+        own.or_else(|| {
+            let caches: Vec<_> = self.stateful_limit.caches.lock().iter().filter_map(Weak::upgrade).collect();
+            caches.iter().find_map(|cache| cache.lock().stateful.take(instance))
+        })
+    }
+
+    /// Takes a stateless instance of the same script that has other settings.
+    pub(crate) fn take_spare(&mut self, instance: &PluginInstance) -> Option<LiveInstance> {
+        if !instance.may_use_spares() {
+            return None;
+        }
+        let is_memory_short = self.budget.free_for_instances() < SMALL_INSTANCE_BYTES;
+        let mut instances = self.instances.lock();
+        let spare = instances.spares.pop(instance.plugin());
+        if spare.is_none() && is_memory_short { instances.take_latest_as_spare(instance) } else { spare }
+    }
+
+    /// Returns an instance after a call, or adds a new one.
+    pub(crate) fn put(&mut self, instance: &PluginInstance, mut live: LiveInstance) {
+        // Settle under the lock, so that another thread that sees the lack also sees this instance.
+        let mut instances = self.instances.lock();
+        let is_pinned = instance.keeps_state() && live.has_instance_state();
+        live.charge_mut().settle(is_pinned);
+        instances.put(instance, live);
+        drop(instances);
+        self.budget.enforce();
+    }
+
+    /// Drops the stateful instances that no handle refers to, without waiting until they are idle.
+    pub(crate) fn drop_unowned(&mut self) {
+        self.instances.lock().stateful.drop_unowned();
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.instances.lock().clear();
+    }
+
+    /// The time until the next instance becomes idle.
+    pub(crate) fn time_until_expiry(&self) -> Option<Duration> {
+        self.instances.lock().time_until_expiry()
+    }
+
+    /// Drops idle instances. A stateful one is only dropped if its subscription is gone too.
+    pub(crate) fn drop_idle(&mut self) {
+        self.instances.lock().drop_idle();
+    }
+}
+
+impl IdleInstances for Mutex<CachedInstances> {
+    fn highest_rank(&self, lack: Lack) -> Option<EvictionRank> {
+        self.lock().first_to_evict(lack).map(|(rank, _)| rank)
+    }
+
+    fn evict(&self, lack: Lack, min_rank: EvictionRank) {
+        let mut instances = self.lock();
+        let Some((rank, slot)) = instances.first_to_evict(lack).filter(|(rank, _)| *rank >= min_rank) else { return };
+        let evicted = match slot {
+            Slot::Spare(plugin) => instances.spares.pop(&plugin),
+            Slot::Used(instance) if instance.keeps_state() => instances.stateful.take(&instance),
+            Slot::Used(instance) => instances.stateless.take(&instance),
+        };
+        // The cache's thread should not wait while the memory is unmapped.
+        drop(instances);
+        evicted.expect("invariant: it was just found").charge().record_eviction(rank.class);
+        if rank.class == EvictionClass::Pinned {
+            state_lost_counter("eviction").increment(1);
+        }
+    }
+}
+
+/// Where an instance is in a cache.
+enum Slot {
+    Used(PluginInstance),
+    Spare(Plugin),
+}
+
+struct CachedInstances {
     stateless: TenantInstances,
     stateful: TenantInstances,
     /// Evicted script instances. Reconfiguring one takes a tenth of the time of creating a new one.
@@ -86,8 +195,8 @@ pub(crate) struct InstanceCache {
     sweep_threshold: usize,
 }
 
-impl InstanceCache {
-    pub(crate) fn new(capacity: NonZeroUsize, idle_timeout: Duration, stateful_limit: Arc<StatefulLimit>) -> Self {
+impl CachedInstances {
+    fn new(capacity: NonZeroUsize, idle_timeout: Duration, stateful_limit: Arc<StatefulLimit>) -> Self {
         let (stateless, stateful) = (TenantInstances::default(), TenantInstances::default());
         let spares = LruCache::new(MAX_SPARES);
         Self {
@@ -102,18 +211,37 @@ impl InstanceCache {
         }
     }
 
-    /// Removes an instance from the cache for a call.
-    pub(crate) fn take(&mut self, instance: &PluginInstance) -> Option<LiveInstance> {
-        if instance.keeps_state() { self.stateful.take(instance) } else { self.stateless.take(instance) }
+    /// The instance with the highest rank.
+    fn first_to_evict(&self, lack: Lack) -> Option<(EvictionRank, Slot)> {
+        let now = Instant::now();
+        let rank = |live: &LiveInstance, is_abandoned| {
+            live.charge().as_idle(now.saturating_duration_since(live.last_used), is_abandoned).rank(lack)
+        };
+        if let Some((plugin, live)) = self.spares.peek_lru() {
+            return Some((rank(live, true)?, Slot::Spare(plugin.clone())));
+        }
+        let instances = self.stateless.tenants.values().chain(self.stateful.tenants.values()).flatten();
+        let ranked = instances.filter_map(|(instance, live)| {
+            Some((rank(live, instance.keeps_state() && !is_owned(instance))?, instance))
+        });
+        ranked.max_by_key(|(rank, _)| *rank).map(|(rank, instance)| (rank, Slot::Used(instance.clone())))
     }
 
-    /// Takes a stateless instance of the same script that has other settings.
-    pub(crate) fn take_spare(&mut self, instance: &PluginInstance) -> Option<LiveInstance> {
-        if instance.may_use_spares() { self.spares.pop(instance.plugin()) } else { None }
+    /// While memory is short, a new instance would evict the most recently used one. If that runs the same script, it
+    /// is reused instead. Now and then it is not, so that instances that are no longer used get evicted too.
+    fn take_latest_as_spare(&mut self, instance: &PluginInstance) -> Option<LiveInstance> {
+        self.admission_attempts += 1;
+        let (latest, live) = self.stateless.tenants.get(instance.tenant())?.peek_mru()?;
+        let is_reusable = latest.plugin() == instance.plugin() && latest.may_use_spares();
+        let is_small = live.charge().bytes() <= SMALL_INSTANCE_BYTES;
+        if !is_reusable || !is_small || self.admission_attempts.is_multiple_of(ADMIT_ONE_IN) {
+            return None;
+        }
+        let latest = latest.clone();
+        self.stateless.take(&latest)
     }
 
-    /// Returns an instance after a call, or adds a new one.
-    pub(crate) fn put(&mut self, instance: &PluginInstance, live: LiveInstance) {
+    fn put(&mut self, instance: &PluginInstance, live: LiveInstance) {
         if instance.keeps_state() {
             self.put_stateful(instance, live);
         } else if self.stateless.count < self.capacity || self.try_evict_for(instance.tenant()) {
@@ -163,19 +291,13 @@ impl InstanceCache {
         }
     }
 
-    /// Drops the stateful instances that no handle refers to, without waiting until they are idle.
-    pub(crate) fn drop_unowned(&mut self) {
-        self.stateful.drop_unowned();
-    }
-
-    pub(crate) fn clear(&mut self) {
+    fn clear(&mut self) {
         state_lost_counter("trap").increment(self.stateful.count as u64);
         (self.stateless, self.stateful) = (TenantInstances::default(), TenantInstances::default());
         self.spares.clear();
     }
 
-    /// The time until the next instance becomes idle.
-    pub(crate) fn time_until_expiry(&self) -> Option<Duration> {
+    fn time_until_expiry(&self) -> Option<Duration> {
         let instances = self.stateless.tenants.values().chain(self.stateful.tenants.values());
         let oldest = instances.filter_map(LruCache::peek_lru).map(|(_, live)| live);
         oldest
@@ -184,8 +306,7 @@ impl InstanceCache {
             .min()
     }
 
-    /// Drops idle instances. A stateful one is only dropped if its subscription is gone too.
-    pub(crate) fn drop_idle(&mut self) {
+    fn drop_idle(&mut self) {
         self.stateless.drop_idle(self.idle_timeout, |_| true);
         self.stateful.drop_idle(self.idle_timeout, |instance| !is_owned(instance));
         while self.spares.peek_lru().is_some_and(|(_, live)| live.last_used.elapsed() >= self.idle_timeout) {

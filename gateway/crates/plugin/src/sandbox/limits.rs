@@ -13,6 +13,10 @@ pub struct PluginLimits {
     pub engine: PluginEngine,
     /// A directory with code that was compiled on another machine.
     pub compiled_dir: Option<PathBuf>,
+    /// The budget for the instances, state, keys and tables of all plugins.
+    pub total_memory_bytes: usize,
+    /// The part of that budget which state and keys may take.
+    pub state_memory_bytes: usize,
     /// The total linear memory of one instance. Exceeding it is `PluginFault::Memory`.
     pub memory_bytes: usize,
     /// Replaces `memory_bytes` for instances that run a script.
@@ -49,7 +53,7 @@ pub struct PluginLimits {
     pub quarantine_faults: u32,
     /// The time window for `quarantine_faults`.
     pub quarantine_seconds: u64,
-    /// The limit on stateful instances, about 100 KiB each. A subscription that would exceed it is rejected.
+    /// The limit on stateful instances. A subscription that would exceed it is rejected.
     ///
     /// Also limits the cached stateless instances. Above the limit, either the new instance or an instance of the
     /// tenant with the most instances is evicted, and recreated when needed.
@@ -68,6 +72,8 @@ impl From<&Config> for PluginLimits {
         Self {
             engine: settings.engine,
             compiled_dir: settings.compiled_dir.clone(),
+            total_memory_bytes: settings.total_memory_bytes,
+            state_memory_bytes: settings.state_memory_bytes,
             memory_bytes: settings.memory_bytes,
             script_memory_bytes: settings.script_memory_bytes,
             stack_bytes: settings.stack_bytes,

@@ -1,24 +1,51 @@
-//! Enforces the memory limit of a plugin instance.
+//! Enforces the memory limit of a plugin instance, and counts the instance towards the budget of all plugins.
 
 use wasmtime::{ResourceLimiter, Result};
 
-use crate::PluginLimits;
+use crate::memory::instance_charge::InstanceCharge;
+use crate::{PluginInstance, PluginLimits};
 
 const MAX_TABLE_ELEMENTS: usize = 100_000;
+/// What wasmtime's structures, the page tables and the used part of the initial memory take.
+const COMPONENT_OVERHEAD_BYTES: usize = 64 << 10;
+const SCRIPT_OVERHEAD_BYTES: usize = 512 << 10;
+/// The most that the handles and the buffered output of a guest with WASI take.
+const WASI_OVERHEAD_BYTES: usize = 128 << 10;
+/// This much of a component's initial memory is not counted. It is the stack of a Rust component, and its constants.
+/// The stack is hardly touched, and all instances share the pages of the constants.
+const COMPONENT_UNCOUNTED_BYTES: usize = (1 << 20) + (64 << 10);
 
 /// Limits the memories and tables of one instance.
 pub(crate) struct MemoryLimiter {
     memory_bytes: usize,
     memory_left: usize,
     max_instances: usize,
+    /// How much of the next new memory is not counted.
+    uncounted_bytes: usize,
+    pub(crate) charge: InstanceCharge,
     /// Set once the guest has exceeded its memory limit.
     pub(crate) is_exceeded: bool,
 }
 
 impl MemoryLimiter {
-    pub(crate) fn new(limits: &PluginLimits, is_script: bool) -> Self {
-        let memory_bytes = limits.memory_limit(is_script);
-        Self { memory_bytes, memory_left: memory_bytes, max_instances: limits.core_instances, is_exceeded: false }
+    pub(crate) fn new(instance: &PluginInstance, limits: &PluginLimits) -> Self {
+        let plugin = &instance.plugin().0;
+        let mut charge = InstanceCharge::new(&instance.0.budget, instance.0.hash);
+        // All rules of a tenant depend on the instance for expressions.
+        if plugin.is_script() && plugin.script_module().is_none() {
+            charge = charge.with_priority();
+        }
+        let overhead = if plugin.is_script() { SCRIPT_OVERHEAD_BYTES } else { COMPONENT_OVERHEAD_BYTES };
+        charge.grow(overhead + if plugin.imports_wasi { WASI_OVERHEAD_BYTES } else { 0 });
+        let memory_bytes = limits.memory_limit(plugin.is_script());
+        Self {
+            memory_bytes,
+            memory_left: memory_bytes,
+            max_instances: limits.core_instances,
+            uncounted_bytes: if plugin.is_script() { usize::MAX } else { COMPONENT_UNCOUNTED_BYTES },
+            charge,
+            is_exceeded: false,
+        }
     }
 
     /// The total size of the instance's memories.
@@ -29,18 +56,21 @@ impl MemoryLimiter {
 
 impl ResourceLimiter for MemoryLimiter {
     fn memory_growing(&mut self, current: usize, desired: usize, _maximum: Option<usize>) -> Result<bool> {
-        match self.memory_left.checked_sub(desired.saturating_sub(current)) {
+        let more = desired.saturating_sub(current);
+        match self.memory_left.checked_sub(more) {
             Some(left) => self.memory_left = left,
             None => {
                 self.is_exceeded = true;
                 wasmtime::bail!("memory limit reached");
             }
         }
+        self.charge.grow(more.saturating_sub(std::mem::take(&mut self.uncounted_bytes)));
         Ok(true)
     }
 
-    fn table_growing(&mut self, _current: usize, desired: usize, _maximum: Option<usize>) -> Result<bool> {
+    fn table_growing(&mut self, current: usize, desired: usize, _maximum: Option<usize>) -> Result<bool> {
         wasmtime::ensure!(desired <= MAX_TABLE_ELEMENTS, "table limit reached");
+        self.charge.grow(desired.saturating_sub(current) * size_of::<usize>());
         Ok(true)
     }
 

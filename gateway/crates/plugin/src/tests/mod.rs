@@ -7,6 +7,7 @@ mod discovery;
 mod drivers;
 mod expressions;
 mod limits;
+mod memory;
 mod named_plugins;
 mod parallel_decoding;
 mod rules;

@@ -79,7 +79,7 @@ fn guest_sees_only_the_current_batch() {
     use crate::sandbox::bindings::filter::tidegate::plugin::types::ValueResult;
 
     let plugin = start(&quick_limits()).built_in(FILTER).clone();
-    let key = InstanceKey::new(&RandomState::new(), &"t1".into(), &plugin, "", None);
+    let key = InstanceKey::new(&RandomState::new(), &MemoryBudget::default(), &"t1".into(), &plugin, "", None);
     let mut host = HostState::new(&PluginInstance::new(key, None), &quick_limits(), &Arc::default());
     assert!(host.get(0, "/n".into()).is_err(), "no call is running");
     let bodies = (0..3).map(|n| message("", &format!(r#"{{"n":{n},"s":"é","o":{{"x":[1]}},"b":true,"z":null}}"#)));

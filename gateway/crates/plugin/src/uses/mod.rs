@@ -18,7 +18,7 @@ use tidegate_base::message::Tenant;
 use crate::faults::failure_tracker::FailureTracker;
 use crate::faults::usage_and_failures::UsageCounters;
 use crate::workers::pace::Pace;
-use crate::{PluginFault, PluginId, PluginUsage, QuarantineEntry};
+use crate::{MemoryOwner, PluginFault, PluginId, PluginUsage, QuarantineEntry};
 
 /// [`PluginUse::recent_faults`] starts again after this time without a fault.
 const RECENT_FAULT_PERIOD: Duration = Duration::from_mins(15);
@@ -135,6 +135,12 @@ impl PluginUse {
     #[must_use]
     pub fn plugin(&self) -> &PluginId {
         &self.key.plugin
+    }
+
+    /// The name under which the memory budget knows this use.
+    #[must_use]
+    pub fn memory_owner(&self) -> MemoryOwner {
+        MemoryOwner { tenant: self.tenant().clone(), item: self.item().clone(), plugin: self.plugin().name.clone() }
     }
 
     /// The messages, faults and CPU time. Excludes calls and memory, which equal uses share.

@@ -30,7 +30,7 @@ use super::thread::{JobKind, MAX_BUFFERED_BYTES, PendingBatch, Worker, WorkerCom
 use crate::calls::caller::{Messages, PluginCaller, TrialCall};
 use crate::faults::admission::{Admission, admit};
 use crate::faults::quarantine::Quarantine;
-use crate::host::functions::{CallBatch, SharedServices};
+use crate::host::functions::{CallBatch, HostServices, SharedServices};
 use crate::sandbox::guest::{InstanceProperties, LiveInstance, PluginCall};
 use crate::sandbox::instance_cache::{InstanceCache, StatefulLimit, state_lost_counter};
 use crate::sandbox::wasm_engine::EpochTicker;
@@ -77,7 +77,7 @@ impl WorkerPool {
             stopped: AtomicBool::new(false),
             quarantine: Quarantine::new(),
             stateful_limit: StatefulLimit::new(limits.instances),
-            services: SharedServices::default(),
+            services: Arc::new(HostServices::new(limits)),
         });
         register_at_zero(state_lost_counter, &["trap", "eviction", "sources"]);
         let mut threads = Vec::new();
@@ -85,7 +85,7 @@ impl WorkerPool {
         let assignable_workers = (cores - 1).max(1);
         let mut spawn_worker = |name, work: fn(Worker, &WorkerQueue, Receiver<WorkerCommand>)| {
             let capacity = NonZeroUsize::new(limits.instances / assignable_workers).unwrap_or(NonZeroUsize::MIN);
-            let cache = InstanceCache::new(capacity, limits.idle_timeout(), Arc::clone(&caller.stateful_limit));
+            let cache = InstanceCache::new(capacity, limits.idle_timeout(), Arc::clone(&caller.stateful_limit), &caller.services.memory);
             let worker = Worker { caller: Arc::clone(&caller), cache };
             let (queue, inbox) = WorkerQueue::new(limits.queue_length.clamp(1, MAX_QUEUE_LENGTH));
             let own_queue = Arc::clone(&queue);
@@ -241,7 +241,9 @@ impl WorkerPool {
         // Together, the copies should need no more memory than one instance may have.
         let by_memory = limits.memory_limit(plugin.0.is_script()).checked_div(usage.memory_bytes()).unwrap_or(1);
         let by_count = limits.instances.saturating_sub(self.live_instances());
-        by_memory.min(by_count).max(1)
+        // A copy should not displace the instance of another use.
+        let by_budget = 1 + self.services().memory.free_for_instances() / usage.memory_bytes().max(1);
+        by_memory.min(by_count).min(by_budget).max(1)
     }
 
     /// Runs the batches, with one job per worker and round, until every message has a result. If they are the parts of

@@ -22,6 +22,8 @@ use crate::sandbox::bindings::filter::tidegate::plugin::log::{Host as _, Level};
 
 const PACKAGES: [&str; 7] = ["cli", "clocks", "filesystem", "http", "io", "random", "sockets"];
 const MAX_RANDOM_BYTES: u64 = 1 << 20;
+/// The limit on streams, pollables and other resources, which are in the gateway's memory and not in the guest's.
+const MAX_RESOURCES: usize = 1000;
 
 /// wasmtime-wasi polls its streams through tokio, and would start a runtime with threads if it found none. All streams
 /// and timers of a guest are always ready, so this one needs neither threads nor drivers.
@@ -62,7 +64,9 @@ impl WasiState {
             .allow_ip_name_lookup(false)
             .max_random_size(MAX_RANDOM_BYTES)
             .build();
-        Self { context, table: ResourceTable::new(), stdout, stderr, wall_clock_ms: 0, monotonic_ns: 0 }
+        let mut table = ResourceTable::new();
+        table.set_max_capacity(MAX_RESOURCES);
+        Self { context, table, stdout, stderr, wall_clock_ms: 0, monotonic_ns: 0 }
     }
 
     /// The line of standard error that says why a guest has crashed, in the forms of Python, JavaScript, Go and Rust.

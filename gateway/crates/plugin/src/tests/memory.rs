@@ -1,0 +1,79 @@
+//! The memory budget, with real instances.
+
+use super::*;
+
+const MIB: usize = 1 << 20;
+/// Holds a table of 5 MiB from its start.
+const LARGE: &str = "const table = new Uint8Array(5 << 20).fill(1);
+    export default function (message, settings) { return table[settings.n] === 1; }";
+
+fn small_budget() -> Plugins {
+    let limits = PluginLimits { total_memory_bytes: 40 * MIB, script_memory_bytes: 8 * MIB, ..quick_limits() };
+    start(&PluginLimits { memory_bytes: 8 * MIB, call_ms: 5_000, ..limits })
+}
+
+fn used_bytes(plugins: &Plugins) -> usize {
+    plugins.memory().used_and_total_bytes().0
+}
+
+#[tokio::test]
+async fn large_uses_are_refused_when_new_and_served_within_the_budget_when_stored() {
+    let plugins = small_budget();
+    let plugin = script(&plugins, World::Filter, LARGE).await.unwrap();
+    let tenant = Tenant::from("t1");
+    let settings = |number: u64| format!(r#"{{"n":{number}}}"#);
+    let mut filters = Vec::new();
+    for number in 0..3 {
+        filters.push(plugins.configure(&tenant, &plugin, &settings(number), number).await.unwrap());
+    }
+    let error = plugins.configure(&tenant, &plugin, &settings(3), 3).await.unwrap_err().to_string();
+    assert!(error.contains("of 40 MiB for all plugins (plugins.total_memory_bytes)"), "{error}");
+
+    for number in 3..12 {
+        filters.push(plugins.configure_existing(&tenant, &plugin, &settings(number), number).await.unwrap());
+    }
+    for filter in filters.iter().chain(&filters) {
+        assert_eq!(run_filter(&plugins, filter, messages(1)).await, [Ok(true)]);
+        assert!(used_bytes(&plugins) <= 32 * MIB);
+    }
+    assert!(plugins.live_instances() <= 6);
+    assert!(plugins.memory().shortages().iter().any(|shortage| shortage.effect == ShortageEffect::Restarted));
+}
+
+#[tokio::test]
+async fn many_scripts_stay_within_the_budget_and_keep_their_stored_state() {
+    let plugins = small_budget();
+    let text = "export default function (message, settings, state) { return (state.n = (state.n ?? 0) + 1) === 1; }";
+    let plugin = script(&plugins, World::Filter, text).await.unwrap();
+    let mut filters = Vec::new();
+    for subscription in 0..80 {
+        filters.push(with_memory(plugins.configure(&"t1".into(), &plugin, "{}", subscription).await.unwrap()));
+    }
+    let bytes = filters[0].0.memory_need.instance_bytes;
+    assert!((450 << 10..650 << 10).contains(&bytes), "a script is counted with {bytes} bytes");
+    for round in 0..2 {
+        for filter in &filters {
+            assert_eq!(run_filter(&plugins, filter, messages(1)).await, [Ok(round == 0)]);
+        }
+    }
+    assert!(used_bytes(&plugins) <= 32 * MIB);
+    assert!((40..=64).contains(&plugins.live_instances()), "{}", plugins.live_instances());
+    assert_eq!(plugins.memory().shortages(), []);
+}
+
+#[tokio::test]
+async fn an_instance_that_holds_state_outlasts_those_that_do_not() {
+    let limits = PluginLimits { total_memory_bytes: 8 * MIB, call_ms: 5_000, ..quick_limits() };
+    let plugins = start_with_replacement(&limits, FILTER, "keeper");
+    let keeper = stateful_filter(&plugins, 1).await;
+    assert!(keeper.0.memory_need.instance_bytes < 150 << 10, "{:?}", keeper.0.memory_need);
+    assert_eq!(run_filter(&plugins, &keeper, messages(1)).await, [Ok(true)]);
+    let plugin = script(&plugins, World::Filter, "export default function (message, { n }) { return n % 2 === 0; }");
+    let plugin = plugin.await.unwrap();
+    for number in (0..30).chain(0..30) {
+        let filter = configure(&plugins, &plugin, &format!(r#"{{"n":{number}}}"#)).await;
+        assert_eq!(run_filter(&plugins, &filter, messages(1)).await, [Ok(number % 2 == 0)]);
+    }
+    assert!(used_bytes(&plugins) <= 4 * MIB);
+    assert_eq!(run_filter(&plugins, &keeper, messages(1)).await, [Ok(false)], "it remembers the source");
+}
