@@ -12,6 +12,7 @@ mod hostile;
 mod javascript;
 mod javascript_decoders;
 mod local_commands;
+mod memory_budget;
 mod new_project;
 mod precompiled;
 mod processors;

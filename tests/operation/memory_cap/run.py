@@ -27,7 +27,7 @@ from pathlib import Path
 import largest_requests
 from largest_requests import MIB, WEBHOOK_SECRET, Request, Sender
 
-# The second is `MemoryMax` of the Debian package.
+# The second is `MemoryMax` of the Debian package, without what that adds for compiling large components.
 CAPS = {"small": 256_000_000, "standard": 512 * MIB}
 SENDERS = 8
 PASSWORD = "memory-cap-password"

@@ -73,7 +73,9 @@ fn settings_error(error: PluginError, field: &str) -> PluginLoadError {
         PluginError::Fault { fault, .. } if fault != PluginFault::Stopped && !field.is_empty() => {
             InvalidInput::new(&format!("{field}.settings"), format!("{fault} while it was configured")).into()
         }
-        error @ (PluginError::TooManyStatefulInstances(_) | PluginError::NoMemory(_)) => InvalidInput::new(field, error.to_string()).into(),
+        error @ (PluginError::TooManyStatefulInstances(_) | PluginError::NoMemory(_)) => {
+            InvalidInput::new(field, error.to_string()).into()
+        }
         error => error.into(),
     }
 }

@@ -72,6 +72,7 @@ pub use self::loading::linked_plugin::{Plugin, PluginId, WeakPlugin, World};
 use self::manager::configure_error;
 pub use self::manager::{MAX_SCRIPT_BYTES, PluginSource, Plugins};
 pub use self::memory::budget::MemoryBudget;
+pub use self::memory::plan::MemoryPlan;
 pub use self::memory::report::{MemoryOwner, MemoryRefusal, MemoryShortage, MemorySize, MemoryUsage, ShortageEffect};
 pub use self::memory::state_account::{StateAccount, StateKind};
 pub use self::model::announcement::{

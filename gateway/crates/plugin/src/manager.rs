@@ -26,9 +26,9 @@ use super::settings_error::prefix_field_name;
 use super::uses::registry::UseLease;
 use super::workers::pool::WorkerPool;
 use super::{
-    BatchResults, BuiltInPlugin, CachedVerdicts, DeviceDirectory, MemoryBudget, NewBody, Plugin, PluginError, PluginFault, PluginId,
-    PluginInstance, PluginLimits, PluginUsage, PluginUse, Quarantine, RecentLog, SourceDirectory, StatefulOutcome,
-    TableDirectory, TrialResult, TrialRunner, UseItem, World,
+    BatchResults, BuiltInPlugin, CachedVerdicts, DeviceDirectory, MemoryBudget, NewBody, Plugin, PluginError,
+    PluginFault, PluginId, PluginInstance, PluginLimits, PluginUsage, PluginUse, Quarantine, RecentLog,
+    SourceDirectory, StatefulOutcome, TableDirectory, TrialResult, TrialRunner, UseItem, World,
 };
 
 /// The limit on the text of a script.
@@ -319,7 +319,7 @@ impl Plugins {
             let mut key = key(keeps_state.then_some(item.id()));
             key.configured_for = Some(item.id());
             key.audience = Audience::new(&item, plugin, !properties.commands.secret_settings.is_empty());
-            key.hash = self.0.hasher.hash_one((key.hash, &key.audience));
+            key.hash = self.hash_with_audience(key.hash, &key.audience);
             key.uses_store = uses_store;
             key.takes_batches = properties.takes_batches;
             key.is_cacheable = properties.is_cacheable;
@@ -337,6 +337,11 @@ impl Plugins {
             }
             Ok((key, lease, keeps_state))
         })
+    }
+
+    /// The hash of a configured instance, from that of its plugin and settings.
+    pub(super) fn hash_with_audience(&self, hash: u64, audience: &Audience) -> u64 {
+        self.0.hasher.hash_one((hash, audience))
     }
 
     /// Creates an instance on the trial thread for running samples. Live traffic is not affected.

@@ -48,7 +48,14 @@ fn new_copy(original: &InstanceKey) -> PluginInstance {
         uses_store: original.uses_store,
         takes_batches: original.takes_batches,
         is_slow_to_configure: original.is_slow_to_configure,
-        ..InstanceKey::new(&Default::default(), &original.budget, &original.tenant, &original.plugin, &original.settings, owner)
+        ..InstanceKey::new(
+            &Default::default(),
+            &original.budget,
+            &original.tenant,
+            &original.plugin,
+            &original.settings,
+            owner,
+        )
     };
     let copy = PluginInstance::new(key, None);
     if original.plugin_use.counters.has_instance_state() {

@@ -176,7 +176,8 @@ pub(super) async fn start_components(
     let devices = Arc::new(GatewayDevices::new(inventory.clone(), device_settings.clone(), readers.clone()));
     plugins.set_device_directory(devices.clone());
     let table_limits = TableLimits::for_profile(config.limits.profile);
-    let tables = TableRegistry::load(readers.clone(), table_limits).await.with_context(open_error)?;
+    let tables =
+        TableRegistry::load(readers.clone(), table_limits, plugins.memory().clone()).await.with_context(open_error)?;
     plugins.set_table_directory(tables.loaded().clone());
     quarantine_storage::load(&readers, &plugins).await?;
     let (subscription_index, routes) =

@@ -51,6 +51,9 @@ fn observe(app: &AdminState, usage: Option<StoreUsage>) {
     gauge!("tidegate_ready").set(if health::unready_reason(app).is_none() { 1.0 } else { 0.0 });
     gauge!("tidegate_writer_queue_commands").set(app.writer.queue_len() as f64);
     observe_plugins(&app.plugins);
+    let (used_bytes, total_bytes) = app.plugins.memory().used_and_total_bytes();
+    gauge!("tidegate_plugin_budget_used_bytes").set(used_bytes as f64);
+    gauge!("tidegate_plugin_budget_limit_bytes").set(total_bytes as f64);
     gauge!("tidegate_plugin_quarantined").set(app.plugins.quarantine().list(None).len() as f64);
     for (tenant, requests) in app.pipeline.queue_lengths() {
         gauge!("tidegate_admission_queue_requests", "tenant" => escape_label(tenant.as_str())).set(requests as f64);

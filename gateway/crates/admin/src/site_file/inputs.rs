@@ -68,7 +68,8 @@ pub(super) async fn plan(
             && (is_other_world || Some(decoder.masked(&secret_names).canonical()) != current_decoder)
         {
             planner.commands.add_input(&name, spec.as_ref().is_some_and(|spec| spec.discovery.is_some()));
-            if let Some((_, instance)) = catalog.check_ref(planner, world, decoder).await? {
+            let replaced = previous.as_ref().map(|previous| &previous.decoder);
+            if let Some((_, instance)) = catalog.check_ref(planner, world, decoder, replaced).await? {
                 command_topics = instance.command_topics().to_vec();
                 settables = instance.default_settables().to_vec();
                 secret_names = instance.secret_settings().to_vec();

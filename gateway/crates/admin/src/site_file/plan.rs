@@ -18,6 +18,7 @@ use tidegate_core::subscriptions::filter_units::ComparingFilter;
 use tidegate_engine::audit::{FieldChange, View};
 use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::pipeline::OrphanedState;
+use tidegate_plugin::MemoryPlan;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::open_enum::OpenEnum;
 
@@ -162,6 +163,7 @@ pub(super) struct Planner<'a> {
     pub(super) is_blocked_by_upload: bool,
     pub(super) warnings: FieldErrors,
     pub(super) commands: PlannedCommands,
+    pub(super) plugin_memory: MemoryPlan,
     /// Each of them either has a step, or is a part of `control` or `table_step`.
     pub(super) changes: Vec<SiteFileChange>,
     pub(super) steps: Vec<PlannedStep<'a>>,
@@ -209,6 +211,7 @@ impl<'a> Planner<'a> {
             is_blocked_by_upload: false,
             warnings: FieldErrors::default(),
             commands: PlannedCommands::default(),
+            plugin_memory: MemoryPlan::default(),
             changes: Vec::new(),
             steps: Vec::new(),
             control: ControlPlan::default(),

@@ -100,13 +100,14 @@ impl PluginCatalog {
         }
     }
 
-    /// Checks that the plugin exists, fits `world` and accepts its settings. If it does, returns its own world and an
-    /// instance with its declarations.
+    /// Checks that the plugin exists, fits `world`, accepts its settings and fits the memory budget. If it does,
+    /// returns its own world and an instance with its declarations. `replaced` is what the item uses so far.
     pub(super) async fn check_ref(
         &self,
         planner: &mut Planner<'_>,
         world: World,
         planned: &PlannedPluginRef,
+        replaced: Option<&PluginRef>,
     ) -> Result<Option<(World, TrialRunner)>, ApiError> {
         const FIELD: &str = "plugin";
         let is_named =
@@ -121,6 +122,10 @@ impl PluginCatalog {
         };
         match loader.check(world, &named, candidate, FIELD).await {
             Ok((world, instance)) => {
+                let is_replacement = replaced.is_some_and(|replaced| replaced.plugin == named.plugin);
+                if let Err(refusal) = instance.add_to_plan(&mut planner.plugin_memory, is_replacement) {
+                    planner.errors.add(&planned.path, refusal.to_string());
+                }
                 planner.commands.add_plugin(world, &instance);
                 return Ok(Some((world, instance)));
             }

@@ -199,7 +199,7 @@ pub(super) async fn check_plugins(
             if let Some(stored) = stored.filter(|stored| catalog.canonical(stored) == planned.canonical()) {
                 planned.named = stored.clone();
             } else if !(world == World::Transform && is_fragments_marker(planned))
-                && matches!(catalog.check_ref(planner, world, planned).await?, Some((World::Processor, _)))
+                && matches!(catalog.check_ref(planner, world, planned, stored).await?, Some((World::Processor, _)))
                 && non_persistent
             {
                 let message = "is a processor, which needs a persistent topic; remove 'nonPersistent'";

@@ -40,9 +40,29 @@ impl MachineStatistics {
 /// The process's memory limit: that of its cgroup, such as systemd's `MemoryMax=`, or else the machine's total memory.
 #[must_use]
 pub fn memory_limit() -> Option<u64> {
-    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let total = MachineStatistics::read().map(|machine| machine.total_memory_bytes);
-    cgroup_memory_limit(Path::new("/sys/fs/cgroup"), &groups).into_iter().chain(total).min()
+    MemoryLimit::read().map(|limit| limit.bytes)
+}
+
+/// The process's memory limit, and where it comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemoryLimit {
+    /// See [`memory_limit`].
+    pub bytes: u64,
+    /// Whether a cgroup allows less than the machine has.
+    pub is_from_cgroup: bool,
+}
+
+impl MemoryLimit {
+    /// Returns `None` if neither limit is known.
+    #[must_use]
+    pub fn read() -> Option<Self> {
+        let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        let machine =
+            MachineStatistics::read().map(|machine| Self { bytes: machine.total_memory_bytes, is_from_cgroup: false });
+        let cgroup =
+            cgroup_memory_limit(Path::new("/sys/fs/cgroup"), &groups).map(|bytes| Self { bytes, is_from_cgroup: true });
+        machine.into_iter().chain(cgroup).min_by_key(|limit| limit.bytes)
+    }
 }
 
 /// The lowest limit of the process's cgroup and its ancestors. `groups` is the text of `/proc/self/cgroup`.

@@ -749,7 +749,7 @@ const PLUGINS: &[Metric] = &[
     metric! {
         Counter "tidegate_plugin_state_lost_total", labels: [reason], unit: "instances or sources",
         help: "Plugin instances that lost their state, because a call failed (`trap`) or because existing \
-            subscriptions need more stateful instances than `plugins.instances` allows (`eviction`). `sources` counts \
+            subscriptions need more than `plugins.instances` or `plugins.total_memory_bytes` allows (`eviction`). `sources` counts \
             the sources whose state a filter or transform has discarded, because it has more than 10,000.",
         alert: "A steady rate.",
     },
@@ -763,9 +763,18 @@ const PLUGINS: &[Metric] = &[
         help: "Running WebAssembly instances.",
     },
     metric! {
+        Gauge "tidegate_plugin_budget_used_bytes", labels: [], unit: "bytes",
+        help: "The [memory](plugins.md#memory) of the instances, state, keys and lookup tables of all plugins.",
+    },
+    metric! {
+        Gauge "tidegate_plugin_budget_limit_bytes", labels: [], unit: "bytes",
+        help: "The setting `plugins.total_memory_bytes`.",
+    },
+    metric! {
         Counter "tidegate_plugin_instances_made_total", labels: [plugin, tenant, version], unit: "instances",
         help: "Instances created.",
-        alert: "It grows as fast as the number of calls: [`plugins.instances`](configuration.md#plugins) is too low.",
+        alert: "It grows as fast as the number of calls: [`plugins.instances`](configuration.md#plugins) or \
+            `plugins.total_memory_bytes` is too low.",
     },
 ];
 

@@ -7,7 +7,7 @@ use parking_lot::RwLock;
 use tidegate_base::config::Profile;
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::Tenant;
-use tidegate_plugin::TableDirectory;
+use tidegate_plugin::{MemoryBudget, TableDirectory};
 
 use super::limits::{TableLimits, TableUsage, check_name};
 use super::options::TableOptions;
@@ -56,31 +56,45 @@ impl StoredTable {
 
 /// The tables of all tenants. It is separate from the registry, so that the plugins do not keep the writer alive.
 #[derive(Default)]
-pub struct LoadedTables(RwLock<FastHashMap<Tenant, BTreeMap<String, Arc<StoredTable>>>>);
+pub struct LoadedTables {
+    by_tenant: RwLock<TablesByTenant>,
+    pub(super) budget: MemoryBudget,
+}
+
+type TablesByTenant = FastHashMap<Tenant, BTreeMap<String, Arc<StoredTable>>>;
 
 impl LoadedTables {
+    pub(super) fn new(budget: MemoryBudget) -> Self {
+        Self { by_tenant: RwLock::default(), budget }
+    }
+
     /// The table with this name.
     pub fn get(&self, tenant: &Tenant, name: &str) -> Option<Arc<StoredTable>> {
-        self.0.read().get(tenant)?.get(name).cloned()
+        self.by_tenant.read().get(tenant)?.get(name).cloned()
     }
 
     /// The tables of a tenant, sorted by name.
     pub fn list(&self, tenant: &Tenant) -> Vec<Arc<StoredTable>> {
-        self.0.read().get(tenant).map(|tables| tables.values().cloned().collect()).unwrap_or_default()
+        self.by_tenant.read().get(tenant).map(|tables| tables.values().cloned().collect()).unwrap_or_default()
     }
 
     pub(super) fn insert(&self, tenant: &Tenant, table: Arc<StoredTable>) {
-        self.0.write().entry(tenant.clone()).or_default().insert(table.name.clone(), table);
+        self.change(|tables| drop(tables.entry(tenant.clone()).or_default().insert(table.name.clone(), table)));
     }
 
     pub(super) fn remove(&self, tenant: &Tenant, name: &str) {
-        if let Some(tables) = self.0.write().get_mut(tenant) {
-            tables.remove(name);
-        }
+        self.change(|tables| drop(tables.get_mut(tenant).and_then(|tables| tables.remove(name))));
     }
 
     pub(super) fn remove_tenant(&self, tenant: &Tenant) {
-        self.0.write().remove(tenant);
+        self.change(|tables| drop(tables.remove(tenant)));
+    }
+
+    /// Changes the tables, and counts them towards the budget of plugins. The registry makes one change at a time.
+    fn change(&self, edit: impl FnOnce(&mut TablesByTenant)) {
+        edit(&mut self.by_tenant.write());
+        let bytes = self.by_tenant.read().values().flat_map(BTreeMap::values).map(|table| table.size()).sum();
+        self.budget.set_table_bytes(bytes);
     }
 
     /// The usage after the tenant has uploaded tables with these names and sizes.
@@ -88,7 +102,7 @@ impl LoadedTables {
         let upload_bytes: usize = uploads.values().sum();
         let mut usage =
             TableUsage { tenant_tables: uploads.len(), tenant_bytes: upload_bytes, total_bytes: upload_bytes };
-        for (owner, tables) in self.0.read().iter() {
+        for (owner, tables) in self.by_tenant.read().iter() {
             for table in tables.values() {
                 if owner != tenant {
                     usage.total_bytes += table.size();

@@ -9,6 +9,7 @@ use sqlx::SqlitePool;
 use tidegate_base::digest::sha256_hex;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
+use tidegate_plugin::MemoryBudget;
 use tidegate_store::{Statement, StoreError, Value};
 
 use super::directory::{LoadedTables, StoredTable};
@@ -117,8 +118,8 @@ impl TableRegistry {
     ///
     /// # Errors
     /// Fails if the database cannot be read. A damaged file only affects its own table.
-    pub async fn load(readers: SqlitePool, limits: TableLimits) -> Result<Self, StoreError> {
-        let loaded = Arc::new(LoadedTables::default());
+    pub async fn load(readers: SqlitePool, limits: TableLimits, budget: MemoryBudget) -> Result<Self, StoreError> {
+        let loaded = Arc::new(LoadedTables::new(budget));
         let sql = "SELECT tenant, name, digest, author, uploaded, file, key_column, encoding, decimal_mark, legacy
                    FROM lookup_table WHERE rowid = ?";
         // One query for all rows would read the next files ahead, and keep them in memory at the same time.
@@ -199,7 +200,10 @@ impl TableRegistry {
     /// Names the limit that they would exceed.
     pub fn check_capacity(&self, tenant: &Tenant, uploads: &BTreeMap<String, usize>) -> Result<(), String> {
         let before = self.loaded.usage_with(tenant, &BTreeMap::new());
-        self.limits.check(before, self.loaded.usage_with(tenant, uploads))
+        let after = self.loaded.usage_with(tenant, uploads);
+        self.limits.check(before, after)?;
+        let growth = after.total_bytes.saturating_sub(before.total_bytes);
+        self.loaded.budget.check_free(growth, tenant).map_err(|refusal| refusal.to_string())
     }
 
     /// The file of a table, as it was uploaded.

@@ -18,14 +18,17 @@ use super::caller::{CallLimits, TrialCall};
 use super::filter_transform::{FilterCall, TransformCall};
 use super::metadata::MetadataCall;
 use super::stateful::{ChainedInput, StatefulCall, StatefulEvent, StatefulInput};
+use crate::configured_plugin::Audience;
 use crate::host::functions::truncate;
+use crate::memory::plan::PlannedUse;
+use crate::memory::reservation::MemoryNeed;
 use crate::model::settable::{CommandSupport, Settable};
 use crate::model::source_key::SourceKey;
 use crate::sandbox::guest::{InstanceProperties, LiveInstance};
 use crate::state_store::MemoryStore;
 use crate::{
-    Interest, LogLine, PluginError, PluginFault, PluginInstance, Plugins, StateStore, StateWrites, Verdict, World,
-    configure_error,
+    Interest, LogLine, MemoryPlan, MemoryRefusal, PluginError, PluginFault, PluginInstance, Plugins, StateStore,
+    StateWrites, UseItem, Verdict, World, configure_error,
 };
 
 /// The result of one sample message.
@@ -50,6 +53,8 @@ pub struct TrialRunner {
     batch_check: BatchCheck,
     source_key: Arc<SourceKey>,
     commands: CommandSupport,
+    memory_need: MemoryNeed,
+    keeps_state: bool,
     /// For a decoder or processor, each source's state and the time of its timer.
     states: BTreeMap<SourceId, (Bytes, Option<i64>)>,
     /// The state of a filter or transform, and the keys.
@@ -74,7 +79,7 @@ struct BatchCheck {
 impl TrialRunner {
     pub(crate) fn new(plugins: Plugins, instance: PluginInstance, mut live: LiveInstance) -> Self {
         let interest = live.interest();
-        let InstanceProperties { source_key, commands, takes_batches, .. } = live.properties();
+        let InstanceProperties { source_key, commands, takes_batches, memory, keeps_state, .. } = live.properties();
         let store = Arc::new(MemoryStore::default());
         Self {
             plugins,
@@ -85,9 +90,29 @@ impl TrialRunner {
             batch_check: BatchCheck { is_finished: !takes_batches, ..BatchCheck::default() },
             source_key: source_key.unwrap_or_default(),
             commands,
+            memory_need: memory,
+            keeps_state,
             states: BTreeMap::new(),
             hides_devices: false,
         }
+    }
+
+    /// Adds a use with this plugin and these settings to a plan. `is_replacement` says whether it takes the place of a
+    /// use of the same plugin.
+    ///
+    /// # Errors
+    /// If it does not fit the budget, together with the plan's other uses.
+    pub fn add_to_plan(&self, plan: &mut MemoryPlan, is_replacement: bool) -> Result<(), MemoryRefusal> {
+        let key = &self.instance.0;
+        let audience = Audience::new(&UseItem::Trial, &key.plugin, !self.secret_settings().is_empty());
+        let is_shared = !self.keeps_state && audience == Audience::Tenant;
+        let planned = PlannedUse {
+            owner: key.plugin_use.memory_owner(),
+            need: self.memory_need,
+            shared_key: is_shared.then(|| self.plugins.hash_with_audience(key.hash, &audience)),
+            is_replacement,
+        };
+        plan.add(&key.budget, &planned)
     }
 
     /// See [`PluginInstance::command_topics`].

@@ -105,7 +105,14 @@ mod tests {
         let hasher = RandomState::new();
         let plugin = Plugin::loading(PluginId::built_in("a"), World::Filter);
         let filters = [0, 1].map(|index| {
-            let key = InstanceKey::new(&hasher, &crate::MemoryBudget::default(), &"t".into(), &plugin, &index.to_string(), None);
+            let key = InstanceKey::new(
+                &hasher,
+                &crate::MemoryBudget::default(),
+                &"t".into(),
+                &plugin,
+                &index.to_string(),
+                None,
+            );
             PluginInstance::new(InstanceKey { is_cacheable: index == 0, ..key }, None)
         });
         let message = |kind: &str| Message {

@@ -32,14 +32,15 @@ use crate::sandbox::bindings::transform::tidegate::plugin::content_type;
 use crate::sandbox::cpu_time::{CpuBudget, CpuStopwatch};
 use crate::sandbox::memory_limiter::MemoryLimiter;
 use crate::{
-    DecoderNotices, DeviceDirectory, MemoryBudget, PluginFault, PluginId, PluginInstance, PluginLimits, ReportedValues, ScriptModule,
-    SourceDirectory, TableDirectory, World,
+    DecoderNotices, DeviceDirectory, MemoryBudget, PluginFault, PluginId, PluginInstance, PluginLimits, ReportedValues,
+    ScriptModule, SourceDirectory, TableDirectory, World,
 };
 
 /// The limit on guest text that is shown to a user or logged.
 const MAX_TEXT_BYTES: usize = 512;
 
 /// What all guests share. The directories are set after the workers have started, if at all.
+#[derive(Default)]
 pub(crate) struct HostServices {
     pub(crate) sources: OnceLock<Arc<dyn SourceDirectory>>,
     pub(crate) devices: OnceLock<Arc<dyn DeviceDirectory>>,
@@ -47,19 +48,6 @@ pub(crate) struct HostServices {
     pub(crate) site_zones: RwLock<HashMap<Tenant, TimeZone>>,
     pub(crate) logs: RecentLogs,
     pub(crate) memory: MemoryBudget,
-}
-
-impl HostServices {
-    pub(crate) fn new(limits: &PluginLimits) -> Self {
-        Self {
-            sources: OnceLock::new(),
-            devices: OnceLock::new(),
-            tables: OnceLock::new(),
-            site_zones: RwLock::default(),
-            logs: RecentLogs::default(),
-            memory: MemoryBudget::new(limits),
-        }
-    }
 }
 
 pub(crate) type SharedServices = Arc<HostServices>;

@@ -1,6 +1,7 @@
 //! Estimates the memory of a compilation, so that one that cannot fit is refused before it starts. Otherwise it would
 //! run for minutes, and the kernel might then kill the gateway instead of the compiler.
 
+use tidegate_base::process::machine::MemoryLimit;
 use wasmtime::wasmparser::{Parser, Payload};
 
 /// The compiler's peak memory per byte of code. The JavaScript, Python and jco interpreters need 43 to 62 bytes.
@@ -10,16 +11,30 @@ const MACHINE_PERCENT: u64 = 60;
 const MIB: u64 = 1 << 20;
 
 /// Fails if compiling `wasm` is expected to exceed `plugins.compile_bytes` or the machine's memory.
-pub(super) fn check_compile_memory(wasm: &[u8], compile_bytes: u64, machine_bytes: Option<u64>) -> Result<(), String> {
+pub(super) fn check_compile_memory(
+    wasm: &[u8],
+    compile_bytes: u64,
+    available: Option<MemoryLimit>,
+) -> Result<(), String> {
     let needed = code_bytes(wasm).saturating_mul(MEMORY_PER_CODE_BYTE);
-    let limit = match machine_bytes {
-        Some(bytes) if needed > bytes / 100 * MACHINE_PERCENT => {
-            format!("which is too much for this machine's {} MiB", bytes / MIB)
+    let limit = match available {
+        Some(limit) if needed > limit.bytes / 100 * MACHINE_PERCENT => {
+            format!("which is too much for {}", describe_limit(limit))
         }
         _ if needed > compile_bytes => format!("but the limit is {} MiB (plugins.compile_bytes)", compile_bytes / MIB),
         _ => return Ok(()),
     };
     Err(format!("compiling it needs about {} MiB of memory, {limit}", needed / MIB))
+}
+
+/// Says where the limit is set, so that nobody buys memory that a cgroup would not let the gateway use.
+pub(super) fn describe_limit(limit: MemoryLimit) -> String {
+    let mebibytes = limit.bytes / MIB;
+    if limit.is_from_cgroup {
+        format!("the {mebibytes} MiB that the gateway may use (MemoryMax of its service, or its container's limit)")
+    } else {
+        format!("this machine's {mebibytes} MiB")
+    }
 }
 
 /// The size of all code sections. The compiler reports what is malformed.
@@ -48,7 +63,10 @@ mod tests {
 
     #[test]
     fn a_compilation_must_fit_the_machine_and_the_setting() {
-        let check = |limit: u64, machine: u64| check_compile_memory(&large_module(), limit * MIB, Some(machine * MIB));
+        let check = |limit: u64, machine: u64| {
+            let available = MemoryLimit { bytes: machine * MIB, is_from_cgroup: false };
+            check_compile_memory(&large_module(), limit * MIB, Some(available))
+        };
         assert_eq!(check(1_024, 1_024), Ok(()));
         assert_eq!(
             check(1_024, 256).unwrap_err(),
@@ -58,5 +76,12 @@ mod tests {
             check(192, 1_024).unwrap_err(),
             "compiling it needs about 320 MiB of memory, but the limit is 192 MiB (plugins.compile_bytes)"
         );
+    }
+
+    #[test]
+    fn the_limit_of_a_cgroup_is_named() {
+        let available = MemoryLimit { bytes: 512 * MIB, is_from_cgroup: true };
+        let error = check_compile_memory(&large_module(), 1_024 * MIB, Some(available)).unwrap_err();
+        assert!(error.contains("too much for the 512 MiB that the gateway may use (MemoryMax of its"), "{error}");
     }
 }

@@ -5,6 +5,7 @@
 //! used is never fully returned to the system.
 
 use std::io::{self, Read as _, Write as _};
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::PathBuf;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Instant;
@@ -13,10 +14,10 @@ use metrics::Counter;
 use nix::sys::resource::{Resource, setrlimit};
 use tidegate_base::config::PluginEngine;
 use tidegate_base::process::background::lower_priority;
-use tidegate_base::process::machine::memory_limit;
+use tidegate_base::process::machine::MemoryLimit;
 use wasmtime::Engine;
 
-use super::compile_memory::check_compile_memory;
+use super::compile_memory::{check_compile_memory, describe_limit};
 use super::compile_target::CompileTarget;
 use crate::sandbox::wasm_engine::create_engine;
 use crate::{PluginError, PluginId, PluginLimits};
@@ -84,7 +85,7 @@ impl Compiler {
             Self::Child(executable) => {
                 // A stored plugin that is in use always gets its attempt, because it has compiled before.
                 if priority == CompilePriority::Low {
-                    check_compile_memory(wasm, limits.compile_bytes, memory_limit())
+                    check_compile_memory(wasm, limits.compile_bytes, MemoryLimit::read())
                         .map_err(|problem| format!("{problem}. {}", precompile_advice(engine, "FILE")))?;
                 }
                 compile_in_child(executable, limits, wasm, priority)
@@ -161,9 +162,12 @@ fn compile_in_child(
 /// A child that dies without a message has hit one of its limits, or a bug in the compiler.
 fn limit_exceeded_message(status: ExitStatus, limits: &PluginLimits) -> String {
     let PluginLimits { compile_seconds, compile_bytes, .. } = limits;
+    // That is also how the kernel ends a process for lack of memory.
+    let available = MemoryLimit::read().filter(|_| status.signal() == Some(libc::SIGKILL));
+    let available = available.map(|limit| format!(", within {}", describe_limit(limit))).unwrap_or_default();
     format!(
         "the compiler was terminated ({status}); its limits are {compile_seconds} s (plugins.compile_seconds) and \
-         {compile_bytes} bytes (plugins.compile_bytes)"
+         {compile_bytes} bytes (plugins.compile_bytes){available}"
     )
 }
 
@@ -180,6 +184,9 @@ pub fn run_child(args: &CompilerArgs) -> Result<(), String> {
     if args.low_priority {
         lower_priority().map_err(|error| error.to_string())?;
     }
+    // If memory runs out, the kernel should end the compiler, even while the gateway is the larger process.
+    #[cfg(target_os = "linux")]
+    let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
     // Exit when the gateway does. On other systems, an orphan runs until it finishes or reaches its CPU limit.
     #[cfg(target_os = "linux")]
     nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGKILL).map_err(|error| error.to_string())?;

@@ -86,9 +86,14 @@ impl Books {
         }
     }
 
-    /// Checks that `bytes` more can be committed.
-    pub(super) fn check_free(&self, bytes: usize, tenant: &Tenant) -> Result<(), MemoryRefusal> {
-        let free = self.ledger.free();
+    /// The share of the largest instance that has such an owner.
+    pub(super) fn largest_share(&self, is_owner: impl Fn(&MemoryOwner) -> bool) -> Option<usize> {
+        self.instances.values().filter(|entry| entry.owners.iter().any(&is_owner)).map(|entry| entry.share).max()
+    }
+
+    /// Checks that `bytes` more can be committed, after `planned` bytes that the ledger does not count yet.
+    pub(super) fn check_free(&self, bytes: usize, planned: usize, tenant: &Tenant) -> Result<(), MemoryRefusal> {
+        let free = self.ledger.free().saturating_sub(planned);
         if bytes <= free {
             return Ok(());
         }

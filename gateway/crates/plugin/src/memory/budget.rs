@@ -76,7 +76,7 @@ impl MemoryBudget {
     /// # Errors
     /// If less is free.
     pub fn check_free(&self, bytes: usize, tenant: &Tenant) -> Result<(), MemoryRefusal> {
-        self.read().check_free(bytes, tenant)
+        self.read().check_free(bytes, 0, tenant)
     }
 
     /// Sets the size of all lookup tables, and drops instances that no longer fit.

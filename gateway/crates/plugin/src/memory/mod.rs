@@ -25,6 +25,7 @@ pub(crate) mod budget;
 pub(crate) mod eviction;
 pub(crate) mod instance_charge;
 mod ledger;
+pub(crate) mod plan;
 pub(crate) mod report;
 pub(crate) mod reservation;
 pub(crate) mod state_account;

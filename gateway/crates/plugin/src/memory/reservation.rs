@@ -18,7 +18,7 @@ pub(crate) struct MemoryNeed {
 }
 
 impl MemoryNeed {
-    fn instance_share(&self) -> usize {
+    pub(super) fn instance_share(&self) -> usize {
         match self.instance_bytes {
             bytes if bytes > SMALL_INSTANCE_BYTES => bytes + HEADROOM_BYTES,
             bytes if self.is_pinned => bytes,
@@ -65,9 +65,8 @@ impl MemoryBudget {
             let instance_share = need.instance_share().saturating_sub(shared);
             let bytes = instance_share + state_share;
             if must_fit && bytes > books.ledger.free() {
-                let replaced = books.instances.values().filter(|entry| entry.owners.contains(owner));
-                let released = replaced.map(|entry| entry.share + state_share).max().unwrap_or(0);
-                books.check_free(bytes.saturating_sub(released), &owner.tenant)?;
+                let released = books.largest_share(|other| other == owner).map_or(0, |share| share + state_share);
+                books.check_free(bytes.saturating_sub(released), 0, &owner.tenant)?;
             }
             books.ledger.state_shares += state_share;
             books.ledger.instance_shares += instance_share;

@@ -34,7 +34,7 @@ use crate::host::functions::{CallBatch, HostServices, SharedServices};
 use crate::sandbox::guest::{InstanceProperties, LiveInstance, PluginCall};
 use crate::sandbox::instance_cache::{InstanceCache, StatefulLimit, state_lost_counter};
 use crate::sandbox::wasm_engine::EpochTicker;
-use crate::{BatchResults, PluginError, PluginFault, PluginInstance, PluginLimits, Verdict, World};
+use crate::{BatchResults, MemoryBudget, PluginError, PluginFault, PluginInstance, PluginLimits, Verdict, World};
 
 /// Stack for host code, in addition to the guest's. An overflow in host code would abort the process.
 const HOST_STACK_BYTES: usize = 2 << 20;
@@ -77,7 +77,7 @@ impl WorkerPool {
             stopped: AtomicBool::new(false),
             quarantine: Quarantine::new(),
             stateful_limit: StatefulLimit::new(limits.instances),
-            services: Arc::new(HostServices::new(limits)),
+            services: Arc::new(HostServices { memory: MemoryBudget::new(limits), ..HostServices::default() }),
         });
         register_at_zero(state_lost_counter, &["trap", "eviction", "sources"]);
         let mut threads = Vec::new();
@@ -85,7 +85,12 @@ impl WorkerPool {
         let assignable_workers = (cores - 1).max(1);
         let mut spawn_worker = |name, work: fn(Worker, &WorkerQueue, Receiver<WorkerCommand>)| {
             let capacity = NonZeroUsize::new(limits.instances / assignable_workers).unwrap_or(NonZeroUsize::MIN);
-            let cache = InstanceCache::new(capacity, limits.idle_timeout(), Arc::clone(&caller.stateful_limit), &caller.services.memory);
+            let cache = InstanceCache::new(
+                capacity,
+                limits.idle_timeout(),
+                Arc::clone(&caller.stateful_limit),
+                &caller.services.memory,
+            );
             let worker = Worker { caller: Arc::clone(&caller), cache };
             let (queue, inbox) = WorkerQueue::new(limits.queue_length.clamp(1, MAX_QUEUE_LENGTH));
             let own_queue = Arc::clone(&queue);

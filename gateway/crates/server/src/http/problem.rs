@@ -324,9 +324,10 @@ impl From<PluginError> for Problem {
             PluginError::Fault { fault: PluginFault::Stopped, .. } => {
                 Self::unavailable(PluginFault::Stopped.to_string())
             }
-            PluginError::Settings(_) | PluginError::Component { .. } | PluginError::TooManyStatefulInstances(_) | PluginError::NoMemory(_) => {
-                Self::new(ProblemKind::Invalid, error.to_string())
-            }
+            PluginError::Settings(_)
+            | PluginError::Component { .. }
+            | PluginError::TooManyStatefulInstances(_)
+            | PluginError::NoMemory(_) => Self::new(ProblemKind::Invalid, error.to_string()),
             PluginError::Fault { .. } => Self::new(ProblemKind::PluginFault, error.to_string()),
             PluginError::Start(_) => Self::internal(error.to_string()),
         }

@@ -9,7 +9,7 @@ use tidegate_base::problems::{Condition, ItemKind, Subject};
 use tidegate_base::time::timestamps;
 use tidegate_engine::backlog::TopicStatistics;
 use tidegate_engine::subscription_extension::OnFault;
-use tidegate_plugin::{PluginUse, RecentFaults};
+use tidegate_plugin::{MemoryShortage, MemorySize, PluginUse, RecentFaults, ShortageEffect};
 
 use super::display_names::DisplayNames;
 use super::pluralize;
@@ -27,10 +27,11 @@ pub(super) fn check_plugins(
     names: &DisplayNames<'_>,
 ) -> (String, Vec<StatusProblem>) {
     let uses = app.plugins.uses(tenant);
+    let shortages = app.plugins.memory().shortages();
     let mut findings: Vec<_> = uses
         .iter()
         .filter_map(|plugin_use| {
-            Some((plugin_use, find_problem(app, plugin_use).or_else(|| find_delay(plugin_use, topics))?))
+            Some((plugin_use, find_problem(app, plugin_use, &shortages).or_else(|| find_delay(plugin_use, topics))?))
         })
         .collect();
     findings.sort_by_key(|(plugin_use, _)| {
@@ -53,9 +54,12 @@ pub(super) fn check_plugins(
 }
 
 /// The text follows the name of the use.
-fn find_problem(app: &AdminState, plugin_use: &PluginUse) -> Option<(Condition, String)> {
+fn find_problem(app: &AdminState, plugin_use: &PluginUse, shortages: &[MemoryShortage]) -> Option<(Condition, String)> {
     if let Some(quarantine) = plugin_use.quarantine() {
         return Some((Condition::Quarantined, format!("since {}", timestamps::format_ms(quarantine.since_ms))));
+    }
+    if let Some(shortage) = shortages.iter().find(|shortage| shortage.owner == plugin_use.memory_owner()) {
+        return Some((Condition::Full, describe_shortage(shortage)));
     }
     let RecentFaults { count, timeouts, out_of_memory, .. } = plugin_use.recent_faults(Instant::now())?;
     let text = if timeouts > 0 {
@@ -86,4 +90,14 @@ fn find_delay(plugin_use: &PluginUse, topics: &[TopicStatistics]) -> Option<(Con
         timestamps::format_duration(held.oldest_age_ms? / 1000)
     );
     Some((Condition::Behind, text))
+}
+
+fn describe_shortage(shortage: &MemoryShortage) -> String {
+    let effect = match shortage.effect {
+        ShortageEffect::StateRefused => "state and keys can no longer grow",
+        ShortageEffect::StateLost => "its instance was dropped with its state",
+        ShortageEffect::Restarted => "its instance has to be restarted, which is slow",
+    };
+    let size = MemorySize(shortage.bytes);
+    format!("takes {size}, and the memory for plugins has run out ({}), so {effect}", shortage.setting)
 }

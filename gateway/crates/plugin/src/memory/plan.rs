@@ -1,0 +1,48 @@
+//! Checks that several new uses fit the budget together, before any of them is created.
+
+use std::collections::HashSet;
+
+use super::budget::MemoryBudget;
+use super::report::{MemoryOwner, MemoryRefusal};
+use super::reservation::MemoryNeed;
+
+/// The shares that the new uses of a site file will reserve. It holds no memory itself.
+#[derive(Default)]
+pub struct MemoryPlan {
+    bytes: usize,
+    /// The planned instances that equal uses share.
+    shared_keys: HashSet<u64>,
+}
+
+/// A use that does not exist yet.
+pub(crate) struct PlannedUse {
+    /// Its item is not known.
+    pub(crate) owner: MemoryOwner,
+    pub(crate) need: MemoryNeed,
+    /// The key of its instance, if equal uses share that.
+    pub(crate) shared_key: Option<u64>,
+    /// Whether it replaces a use of the same plugin.
+    pub(crate) is_replacement: bool,
+}
+
+impl MemoryPlan {
+    /// Adds a use, unless it does not fit beside the earlier ones.
+    pub(crate) fn add(&mut self, budget: &MemoryBudget, planned: &PlannedUse) -> Result<(), MemoryRefusal> {
+        let PlannedUse { owner, need, shared_key, is_replacement } = planned;
+        let books = budget.read();
+        let is_shared = |key: u64| {
+            self.shared_keys.contains(&key) || books.instances.get(&key).is_some_and(|entry| entry.share > 0)
+        };
+        let mut bytes = if shared_key.is_some_and(is_shared) { 0 } else { need.instance_share() };
+        if *is_replacement {
+            let is_same_plugin = |other: &MemoryOwner| other.tenant == owner.tenant && other.plugin == owner.plugin;
+            bytes = bytes.saturating_sub(books.largest_share(is_same_plugin).unwrap_or(0));
+        } else if need.has_state {
+            bytes += books.ledger.state_share();
+        }
+        books.check_free(bytes, self.bytes, &owner.tenant)?;
+        self.bytes += bytes;
+        self.shared_keys.extend(*shared_key);
+        Ok(())
+    }
+}

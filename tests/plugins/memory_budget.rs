@@ -1,0 +1,81 @@
+//! All plugins and lookup tables share `plugins.total_memory_bytes`.
+
+use serde_json::{Value, json};
+
+use crate::devices::inputs::upload_script;
+use crate::harness::{Gateway, eventually, measurement_subscription, value_of};
+
+const MIB: usize = 1 << 20;
+const SETTING: &str = "(plugins.total_memory_bytes)";
+/// Holds a table of 5 MiB from its start.
+const LARGE: &str = "const table = new Uint8Array(5 << 20).fill(1);
+export default (message, { n }) => table[n] === 1;";
+
+/// Of 40 MiB, 24 can be reserved, which is enough for three uses of [`LARGE`].
+async fn start() -> (Gateway, String) {
+    let config = "[plugins]\nmemory_bytes = 8388608\nscript_memory_bytes = 8388608\ntotal_memory_bytes = 41943040\n";
+    let gateway = Gateway::with_config(config).await;
+    upload_script(&gateway, "large", LARGE).await.expect(201);
+    let pump = gateway.device("pump").await;
+    (gateway, pump)
+}
+
+fn large_filter(number: usize) -> Value {
+    json!([{"plugin": "large", "settings": {"n": number}}])
+}
+
+fn subscription(number: usize, device: &str) -> Value {
+    let mut subscription = measurement_subscription(&format!("Sub{number}"), device);
+    subscription["tidegate"] = json!({"filters": large_filter(number), "onFault": "drop"});
+    subscription
+}
+
+#[tokio::test]
+async fn new_uses_are_refused_but_stored_ones_are_served_and_named() {
+    let (mut gateway, pump) = start().await;
+    for number in 0..3 {
+        gateway.subscribe(&subscription(number, &pump)).await;
+        gateway.consumer(&format!("Sub{number}"), "reader").await.close().await;
+    }
+    let refused = gateway.post("/notification2/subscriptions", &subscription(3, &pump)).await;
+    let error = refused.expect_error(422, SETTING);
+    assert!(error.contains("it needs 6.") && error.contains("is held by 'large' in subscription"), "{error}");
+    let rows: String = (0..6_000).map(|key| format!("{key},{}\n", "x".repeat(1_000))).collect();
+    let upload = gateway.call("PUT", "/tidegate/v1/tables/notes").body("text/csv", format!("key,note\n{rows}"));
+    upload.await.expect_error(422, SETTING);
+
+    // Without the part for one running call, 12 MiB remain, which hold two of the three instances.
+    gateway.set_env("TIDEGATE_PLUGINS__TOTAL_MEMORY_BYTES", &(20 * MIB).to_string());
+    gateway.restart().await;
+    for value in 1..=3 {
+        gateway.measure(&pump, "t", value).await;
+    }
+    for number in 0..3 {
+        let mut consumer = gateway.reconnect(&format!("Sub{number}"), "reader").await;
+        for value in 1..=3 {
+            assert_eq!(value_of(&consumer.receive().await.json()), value);
+        }
+    }
+    assert!(gateway.metric("tidegate_plugin_budget_used_bytes").await <= (20 * MIB) as f64);
+    let names_use = |line: &str| line.contains("large version 1 in subscription") && line.contains(SETTING);
+    eventually("the problem", async || gateway.run(&["status"], "").1.lines().any(names_use).then_some(())).await;
+}
+
+#[tokio::test]
+async fn the_plan_of_a_site_file_counts_its_uses_together() {
+    let (gateway, _) = start().await;
+    let apply = async |numbers: &[usize]| {
+        let mut site = json!({"subscriptions": {}});
+        for (index, number) in numbers.iter().enumerate() {
+            site["subscriptions"][format!("Sub{index}")] = json!({"filters": large_filter(*number)});
+        }
+        gateway.call("PUT", "/tidegate/v1/site").json(&site).await
+    };
+    let errors = apply(&[0, 1, 2, 3]).await.expect(422).json()["errors"].take();
+    assert_eq!((&errors[0]["path"][1], &errors[1]), (&json!("Sub3"), &Value::Null), "{errors}");
+    assert!(errors[0]["message"].as_str().unwrap().contains(SETTING), "{errors}");
+    assert_eq!(gateway.get("/notification2/subscriptions").await.expect(200).json()["subscriptions"], json!([]));
+    // Equal uses share an instance, and a use with new settings takes the place of the old one.
+    apply(&[0, 1, 2, 2]).await.expect(200);
+    apply(&[7, 1, 2, 2]).await.expect(200);
+}
