@@ -124,6 +124,7 @@ impl PluginCatalog {
             Ok((world, instance)) => {
                 let is_replacement = replaced.is_some_and(|replaced| replaced.plugin == named.plugin);
                 if let Err(refusal) = instance.add_to_plan(&mut planner.plugin_memory, is_replacement) {
+                    planner.is_blocked_by_upload = true;
                     planner.errors.add(&planned.path, refusal.to_string());
                 }
                 planner.commands.add_plugin(world, &instance);

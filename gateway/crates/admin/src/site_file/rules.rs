@@ -114,8 +114,7 @@ impl RulePlan {
             .and_then(|plugin| catalog.parse_ref(planner, item.path.join("plugin"), plugin, stored_ref.as_slice()));
         let stored_plugin = stored_ref.map(|named| catalog.canonical(named));
         if let Some(plugin) = plugin.as_ref().filter(|plugin| Some(plugin.canonical()) != stored_plugin) {
-            let replaced = stored.as_ref().and_then(|stored| stored.plugin.as_ref());
-            catalog.check_ref(planner, World::Rule, plugin, replaced).await?;
+            catalog.check_ref(planner, World::Rule, plugin, stored_ref).await?;
         }
         let Some((mut spec, mut rule)) = parse(planner, &item) else { return Ok(()) };
         if let Err(error) = units.complete(&mut spec, &mut rule).await? {
