@@ -15,7 +15,7 @@ export default (message, { n }) => table[n] === 1;";
 async fn start() -> (Gateway, String) {
     let config = "[plugins]\nmemory_bytes = 8388608\nscript_memory_bytes = 8388608\ntotal_memory_bytes = 41943040\n";
     let gateway = Gateway::with_config(config).await;
-    upload_script(&gateway, "large", LARGE).await.expect(201);
+    upload_script(&gateway, "large&world=filter", LARGE).await.expect(201);
     let pump = gateway.device("pump").await;
     (gateway, pump)
 }

@@ -20,7 +20,7 @@ pub(crate) struct MemoryLimiter {
     memory_bytes: usize,
     memory_left: usize,
     max_instances: usize,
-    /// How much of the next new memory is not counted.
+    /// How much more initial memory is not counted. A component can have several memories.
     uncounted_bytes: usize,
     pub(crate) charge: InstanceCharge,
     /// Set once the guest has exceeded its memory limit.
@@ -64,7 +64,9 @@ impl ResourceLimiter for MemoryLimiter {
                 wasmtime::bail!("memory limit reached");
             }
         }
-        self.charge.grow(more.saturating_sub(std::mem::take(&mut self.uncounted_bytes)));
+        let uncounted = if current == 0 { more.min(self.uncounted_bytes) } else { 0 };
+        self.uncounted_bytes -= uncounted;
+        self.charge.grow(more - uncounted);
         Ok(true)
     }
 
