@@ -4,12 +4,10 @@
 
 import { runnerHost } from "./runner.js";
 
-/** The gateway's limit on sources. The state of the least recently seen one is dropped first. */
-const MAX_SOURCES = 10_000;
 /** Deeper states stay in the instance, because checking them could overflow the stack. */
 const MAX_DEPTH = 32;
 
-/** @type {Map<string, object>} In the order in which the sources were last seen. */
+/** @type {Map<string, object>} By source. */
 const statesInInstance = new Map();
 
 /**
@@ -20,8 +18,7 @@ const statesInInstance = new Map();
 export function loadState(source, stored) {
   if (typeof stored !== "string") {
     // A state that was lost with an earlier instance starts again, and can be stored again.
-    const kept = statesInInstance.get(source);
-    return kept === undefined ? {} : keepInInstance(source, kept);
+    return statesInInstance.get(source) ?? {};
   }
   if (statesInInstance.size > 0) statesInInstance.delete(source);
   return stored === "" ? {} : JSON.parse(stored);
@@ -39,22 +36,8 @@ export function saveState(source, stored, state) {
     const text = json === "{}" ? "" : json;
     if (text === stored || runnerHost.setState(text)) return;
   }
-  keepInInstance(source, state);
-  runnerHost.keepStateInInstance();
-}
-
-/**
- * @param {string} source
- * @param {object} state
- */
-function keepInInstance(source, state) {
-  statesInInstance.delete(source);
   statesInInstance.set(source, state);
-  if (statesInInstance.size > MAX_SOURCES) {
-    const [oldest] = statesInInstance.keys();
-    statesInInstance.delete(oldest);
-  }
-  return state;
+  runnerHost.keepStateInInstance();
 }
 
 /**

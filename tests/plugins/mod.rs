@@ -3,6 +3,7 @@
 mod built_in;
 mod contract;
 pub(crate) mod decoder_rollout;
+mod deleted_devices;
 mod exact_results;
 mod explain;
 pub(crate) mod faults;
@@ -24,6 +25,7 @@ mod set_aside;
 mod site_zone_and_units;
 mod slow_uses;
 mod state_and_logs;
+mod state_limits;
 mod tables;
 pub(crate) mod trials;
 mod uses;

@@ -118,7 +118,7 @@ async fn garbage_evicts_only_the_messages_of_its_sender() {
 #[tokio::test]
 async fn a_publisher_that_invents_sources_leaves_decoder_state_to_others() {
     const PADDED: &str = "export function onMessage(msg, context) { context.state.pad = 'x'.repeat(100); return [] }";
-    for (setting, limit) in [("state_sources", 40), ("state_total_bytes", 12_000)] {
+    for (setting, limit) in [("state_sources", 40), ("state_total_bytes", 24_000)] {
         let gateway = Gateway::with_config(&format!("[plugins]\nstate_bytes = 1024\n{setting} = {limit}")).await;
         upload_script(&gateway, "padded&world=decoder", PADDED).await.expect(201);
         create_input(&gateway, "rooms", &dropping(input("rooms/+", "padded"))).await;

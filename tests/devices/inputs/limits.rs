@@ -109,7 +109,7 @@ async fn samples_and_inputs_are_limited_in_number() {
 
 /// Limits that a test can reach with a few messages.
 pub(crate) const SMALL_LIMITS: &str =
-    "[plugins]\nresults_per_message = 5\nstate_bytes = 1024\nstate_sources = 3\nstate_total_bytes = 2048\n";
+    "[plugins]\nresults_per_message = 5\nstate_bytes = 1024\nstate_sources = 3\nstate_total_bytes = 2500\n";
 
 /// Returns as many measurements, and keeps about as many bytes of state, as the payload asks for.
 const GREEDY: &str = "

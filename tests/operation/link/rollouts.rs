@@ -181,6 +181,30 @@ async fn going_back_restores_tables_with_their_plugins_and_takes_back_access() {
 }
 
 #[tokio::test]
+async fn going_back_does_not_restore_a_state_that_has_missed_the_trial() {
+    let centre = Gateway::start().await;
+    let mut north = Site::managed(&centre, "north", Gateway::builder()).await;
+    let mut endpoint = MockEndpoint::start().await;
+    let uri = endpoint.url("/");
+    let source = |limit: u32| {
+        let filter = format!(
+            "{{ plugin = 'threshold', settings = {{ value = 'Count', above = {limit}, pass = 'crossings' }} }}"
+        );
+        format!("{SITE_FILE}[outputs.hook]\nuri = '{uri}'\nfilters = [{filter}]")
+    };
+    cli(&centre, &create(&centre, &source(9_000), "--trial 0 --wait")).await;
+    north.report(json!({"Count": 9_501})).await;
+    while !endpoint.next().await.text().contains("9501") {}
+
+    cli(&centre, &create(&centre, &source(8_000), "--trial 1h")).await;
+    wait_for_site(&centre, "north", json!({"state": "trial"})).await;
+    north.report(json!({"Count": 20})).await;
+    cli(&centre, &["rollout", "promote", "1", "--trial", "0", "--wait", "--force"]).await;
+    north.report(json!({"Count": 9_601})).await;
+    while !endpoint.next().await.text().contains("9601") {}
+}
+
+#[tokio::test]
 async fn a_site_goes_back_from_a_revision_that_cuts_its_link_also_across_power_cuts() {
     let centre = Gateway::start().await;
     let switches = FaultSwitches::new();

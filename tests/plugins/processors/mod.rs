@@ -11,25 +11,25 @@ use crate::devices::inputs::upload_script;
 use crate::harness::{Consumer, Gateway, MockEndpoint, eventually, measurement, tenant_subscription, value_of};
 
 /// A subscription to all measurements, with `extension` as its `tidegate` field.
-fn subscription_with(topic: &str, extension: Value) -> Value {
+pub(super) fn subscription_with(topic: &str, extension: Value) -> Value {
     let mut subscription = tenant_subscription(topic, &["measurements"]);
     subscription["tidegate"] = extension;
     subscription
 }
 
 /// Creates a [`subscription_with`] this extension. Returns its path in the administration API, and a consumer.
-async fn subscribe(gateway: &Gateway, topic: &str, extension: Value) -> (String, Consumer) {
+pub(super) async fn subscribe(gateway: &Gateway, topic: &str, extension: Value) -> (String, Consumer) {
     let created = gateway.subscribe(&subscription_with(topic, extension)).await;
     let path = format!("/tidegate/v1/subscriptions/{}", created["id"].as_str().unwrap());
     (path, gateway.consumer(topic, "reader").await)
 }
 
-async fn upload_processor(gateway: &Gateway, name: &str, script: &str) {
+pub(super) async fn upload_processor(gateway: &Gateway, name: &str, script: &str) {
     upload_script(gateway, &format!("{name}&world=processor"), script).await.expect(201);
 }
 
 /// Posts measurements in one request.
-async fn post_all(gateway: &Gateway, measurements: impl IntoIterator<Item = Value>) {
+pub(super) async fn post_all(gateway: &Gateway, measurements: impl IntoIterator<Item = Value>) {
     let body = json!({"measurements": measurements.into_iter().collect::<Vec<_>>()});
     gateway.post("/measurement/measurements", &body).await.expect(201);
 }

@@ -71,6 +71,7 @@ fn add_step(batch: &mut Change, step: Change) {
         replayed: _,
         refill_step: _,
         is_unforwarded: _,
+        deleted_sources: _,
     } = step;
     batch.effect = batch.effect.max(effect);
     batch.invalidates_series |= invalidates_series;

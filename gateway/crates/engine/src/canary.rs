@@ -224,8 +224,10 @@ impl ActiveCanary {
 
 impl CanaryStatistics {
     fn compare<T: Clone + Into<Verdict>>(&mut self, current: &TimedResult<T>, canary: &TimedResult<T>) {
-        let has_run =
-            |(result, _): &TimedResult<T>| !matches!(result, Err(PluginFault::Stopped | PluginFault::Loading));
+        // A full state says nothing about the version.
+        let has_run = |(result, _): &TimedResult<T>| {
+            !matches!(result, Err(PluginFault::Stopped | PluginFault::Loading | PluginFault::StateFull(_)))
+        };
         if !(has_run(current) && has_run(canary)) {
             return;
         }

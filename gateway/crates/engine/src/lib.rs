@@ -15,6 +15,7 @@
 //! - [`state_message`]: how on/off values and texts travel to outputs.
 //! - [`routing_table`] and [`subscription_extension`]: what the subscriptions of all protocol families share.
 //! - [`plugin_registry`], [`plugin_state`], [`subscription_state`] and [`canary`]: uploaded plugins, their durable state, and their rollout.
+//! - [`state_limits`] and [`orphaned_state`]: how much state a plugin may have, and the state of deleted devices.
 //! - [`tables`]: the tables in which plugins look up rows.
 
 pub mod audit;
@@ -29,6 +30,7 @@ pub mod held_retries;
 mod id_map;
 pub mod losses;
 pub mod object_ids;
+pub mod orphaned_state;
 pub mod output;
 pub mod pipeline;
 pub mod plugin_registry;
@@ -37,6 +39,7 @@ pub mod plugin_state;
 pub mod quarantine_storage;
 pub mod redaction;
 pub mod routing_table;
+pub mod state_limits;
 pub mod state_message;
 pub mod stateful_calls;
 pub mod store_admission;

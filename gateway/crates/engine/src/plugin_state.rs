@@ -11,27 +11,24 @@
 //! outdated, a commit also deletes the oldest segments and appends their current records again.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
-use std::ops::{AddAssign, Sub};
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use prost::Message as _;
 use sqlx::SqlitePool;
-use tidegate_base::config::Config;
 use tidegate_base::message::SourceId;
-use tidegate_plugin::PluginFault;
+use tidegate_plugin::{PluginFault, StateAccount};
 use tidegate_store::{Statement, StoreError, Value};
+
+use crate::state_limits::{ENTRY_OVERHEAD_BYTES, StateCharge, StateLimits, StateUsage, UsageByScope};
 
 /// A segment is closed once it has this size.
 const SEGMENT_BYTES: usize = 32 << 10;
 /// A log is not compacted for fewer outdated bytes than this.
 const MIN_OUTDATED_BYTES: usize = 4 << 10;
-/// The overhead per source in the limit on bytes, which bounds the number of small states.
+/// Roughly what a record takes in the log besides its name and value.
 const RECORD_OVERHEAD_BYTES: usize = 32;
 
-/// The overhead in the scopes from [`FIRST_DERIVED_SCOPE`] on. Only the limit on bytes bounds their number of entries,
-/// so it is close to their cost in memory.
-const DERIVED_RECORD_OVERHEAD_BYTES: usize = 160;
 /// The scopes from this one on hold the state of filters and transforms, and keys. See
 /// [`crate::subscription_state::StateScope`].
 pub(crate) const FIRST_DERIVED_SCOPE: usize = 1 << 30;
@@ -48,6 +45,14 @@ pub struct SourceState {
     pub bytes: Bytes,
     /// When to wake the plugin, or when a key expires, in backlog time.
     pub wake_ms: Option<i64>,
+    /// For a decoder, whose sources are not devices: identifies the device with which the state is deleted.
+    pub device: u64,
+}
+
+impl From<Bytes> for SourceState {
+    fn from(bytes: Bytes) -> Self {
+        Self { bytes, ..Self::default() }
+    }
 }
 
 impl SourceState {
@@ -55,84 +60,20 @@ impl SourceState {
         self.bytes.is_empty() && self.wake_ms.is_none()
     }
 
-    fn record_bytes(&self, (scope, source): &StateKey) -> usize {
-        let overhead = if *scope < FIRST_DERIVED_SCOPE { RECORD_OVERHEAD_BYTES } else { DERIVED_RECORD_OVERHEAD_BYTES };
-        overhead + source.as_str().len() + self.bytes.len()
+    fn record_bytes(&self, (_, source): &StateKey) -> usize {
+        RECORD_OVERHEAD_BYTES + source.as_str().len() + self.bytes.len()
     }
 
-    /// How many sources and bytes this counts as towards the limits.
-    pub(crate) fn usage(&self, key: &StateKey) -> StateUsage {
+    /// What this counts as towards the limits.
+    pub(crate) fn usage(&self, (scope, name): &StateKey) -> StateUsage {
         if self.is_empty() {
             return StateUsage::default();
         }
-        StateUsage { sources: isize::from(key.0 < FIRST_DERIVED_SCOPE), bytes: self.record_bytes(key).cast_signed() }
-    }
-}
-
-/// Limits on one [`StateTable`].
-#[derive(Clone, Copy, Debug)]
-pub struct StateLimits {
-    sources: usize,
-    bytes: usize,
-    /// For the tables of all subscriptions together.
-    pub(crate) all_subscriptions_bytes: usize,
-}
-
-impl StateLimits {
-    /// Refuses a change that grows a table's `usage` beyond a limit.
-    ///
-    /// # Errors
-    /// The fault names the setting.
-    pub fn check(self, mut usage: StateUsage, growth: StateUsage) -> Result<(), PluginFault> {
-        usage += growth;
-        let fault = |text: String| Err(PluginFault::Output(text.into()));
-        if growth.sources > 0 && usage.sources > self.sources.cast_signed() {
-            return fault(format!("state for more than {} sources (plugins.state_sources)", self.sources));
+        if scope & KEY_SCOPE_FLAG != 0 {
+            return StateUsage::of_key(name.as_str().len(), self.bytes.len());
         }
-        if growth.bytes > 0 && usage.bytes > self.bytes.cast_signed() {
-            return fault(format!("more than {} bytes of state in total (plugins.state_total_bytes)", self.bytes));
-        }
-        Ok(())
-    }
-
-    /// Whether a table, and the tables of all subscriptions, use less than half of their bytes.
-    pub(crate) fn has_spare_capacity(self, table_bytes: isize, all_bytes: isize) -> bool {
-        table_bytes < self.bytes.cast_signed() / 2 && all_bytes < self.all_subscriptions_bytes.cast_signed() / 2
-    }
-}
-
-impl From<&Config> for StateLimits {
-    fn from(config: &Config) -> Self {
-        let plugins = &config.plugins;
-        Self {
-            sources: plugins.state_sources,
-            bytes: plugins.state_total_bytes,
-            all_subscriptions_bytes: plugins.state_memory_bytes,
-        }
-    }
-}
-
-/// What counts towards the [`StateLimits`], or a change in that.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct StateUsage {
-    /// The sources with a state or a timer.
-    pub sources: isize,
-    /// The size of their records.
-    pub bytes: isize,
-}
-
-impl AddAssign for StateUsage {
-    fn add_assign(&mut self, other: Self) {
-        self.sources += other.sources;
-        self.bytes += other.bytes;
-    }
-}
-
-impl Sub for StateUsage {
-    type Output = Self;
-
-    fn sub(self, other: Self) -> Self {
-        Self { sources: self.sources - other.sources, bytes: self.bytes - other.bytes }
+        let sources = isize::from(*scope < FIRST_DERIVED_SCOPE);
+        StateUsage { sources, ..StateUsage::of_state(name.as_str().len(), self.bytes.len()) }
     }
 }
 
@@ -140,7 +81,7 @@ impl Sub for StateUsage {
 #[derive(Clone, Default)]
 pub struct StateChanges {
     states: HashMap<StateKey, SourceState>,
-    growth: StateUsage,
+    growth: UsageByScope,
 }
 
 /// Changes whose statements are being committed.
@@ -180,6 +121,8 @@ struct StateRecord {
     state: Bytes,
     #[prost(int64, optional, tag = "4")]
     wake_ms: Option<i64>,
+    #[prost(fixed64, tag = "5")]
+    device: u64,
 }
 
 /// The states of one input or subscription. Only one set of changes may be staged, and one be committed, at a time.
@@ -191,8 +134,10 @@ pub struct StateTable {
     /// The times in `timers` that are later than those of their states.
     postponed: HashMap<StateKey, i64>,
     segments: VecDeque<Segment>,
-    /// The sources that count towards the limit on sources.
-    limited_sources: isize,
+    committed_usage: UsageByScope,
+    /// Set if all entries belong to one use of a plugin.
+    charge: Option<StateCharge>,
+    /// The size of the current records in the log.
     current_bytes: usize,
     log_bytes: usize,
     /// Staging builds on these changes: those that are being committed, and those that wait for the next commit.
@@ -213,7 +158,8 @@ impl StateTable {
             timers,
             postponed: HashMap::new(),
             segments,
-            limited_sources: 0,
+            committed_usage: UsageByScope::default(),
+            charge: None,
             current_bytes: 0,
             log_bytes: 0,
             committing: StateChanges::default(),
@@ -242,14 +188,37 @@ impl StateTable {
             RecordList::default()
         });
         let mut segment = Segment { number, keys: Vec::with_capacity(records.len()), bytes: 0 };
-        for StateRecord { step, source, state, wake_ms } in records {
-            let (key, state) = ((step as usize, source.as_str().into()), SourceState { bytes: state, wake_ms });
+        for StateRecord { step, source, state, wake_ms, device } in records {
+            let key = (step as usize, source.as_str().into());
+            let state = SourceState { bytes: state, wake_ms, device };
             segment.bytes += state.record_bytes(&key);
             self.set(&key, state, number);
             segment.keys.push(key);
         }
         self.log_bytes += segment.bytes;
         self.segments.push_back(segment);
+    }
+
+    /// Charges all entries to one account from now on.
+    pub fn charge_to(&mut self, account: StateAccount) {
+        self.charge = Some(StateCharge::new(account, self.usage(|_| true)));
+    }
+
+    fn update_charge(&self) {
+        if let Some(charge) = &self.charge {
+            charge.set(self.usage(|_| true));
+        }
+    }
+
+    /// Checks that a table with one use may grow from `usage` by `growth`.
+    ///
+    /// # Errors
+    /// The fault names the setting.
+    pub fn admit(&self, limits: StateLimits, usage: StateUsage, growth: StateUsage) -> Result<(), PluginFault> {
+        match &self.charge {
+            Some(charge) => charge.admit(limits, usage, growth),
+            None => limits.check(usage, growth),
+        }
     }
 
     /// The committed state of a source, which is empty if it has none.
@@ -264,7 +233,9 @@ impl StateTable {
         self.find_staged(changes, key).map(|state| state.bytes.clone()).unwrap_or_default()
     }
 
-    pub(crate) fn find_staged<'a>(&'a self, changes: &'a StateChanges, key: &StateKey) -> Option<&'a SourceState> {
+    /// The entry as if `changes` were committed. It is empty if they delete it.
+    #[must_use]
+    pub fn find_staged<'a>(&'a self, changes: &'a StateChanges, key: &StateKey) -> Option<&'a SourceState> {
         changes.states.get(key).or_else(|| self.latest(key))
     }
 
@@ -274,8 +245,12 @@ impl StateTable {
         changed.or_else(|| self.states.get(key).map(|(state, _)| state))
     }
 
+    pub(crate) fn has_entry(&self, key: &StateKey) -> bool {
+        self.latest(key).is_some_and(|state| !state.is_empty())
+    }
+
     /// Returns all states with the changes that are not committed yet, in no particular order.
-    pub(crate) fn iter_latest(&self) -> impl Iterator<Item = (&StateKey, &SourceState)> {
+    pub fn iter_latest(&self) -> impl Iterator<Item = (&StateKey, &SourceState)> {
         let is_uncommitted = |key: &StateKey| self.uncommitted.states.contains_key(key);
         let committing = self.committing.states.iter().filter(move |(key, _)| !is_uncommitted(key));
         let committed = self.states.iter().map(|(key, (state, _))| (key, state));
@@ -296,17 +271,30 @@ impl StateTable {
     /// What the table would use if `changes` were committed.
     #[must_use]
     pub fn staged_usage(&self, changes: &StateChanges) -> StateUsage {
-        let mut usage = StateUsage { sources: self.limited_sources, bytes: self.current_bytes.cast_signed() };
-        for layer in [changes, &self.uncommitted, &self.committing] {
-            usage += layer.growth;
+        let mut usage = self.usage(|_| true);
+        usage += changes.growth.sum(|_| true);
+        usage
+    }
+
+    /// What the selected scopes use, with the changes that are not committed yet.
+    pub(crate) fn usage(&self, is_selected: impl Fn(usize) -> bool) -> StateUsage {
+        let mut usage = self.committed_usage.sum(&is_selected);
+        for layer in [&self.uncommitted, &self.committing] {
+            usage += layer.growth.sum(&is_selected);
         }
         usage
+    }
+
+    /// The scopes that may have entries.
+    pub(crate) fn scopes(&self) -> BTreeSet<usize> {
+        let changed = self.uncommitted.growth.scopes().chain(self.committing.growth.scopes());
+        self.committed_usage.scopes().chain(changed).collect()
     }
 
     /// The number of sources with a state or a timer.
     #[must_use]
     pub fn source_count(&self) -> usize {
-        self.limited_sources.cast_unsigned()
+        self.committed_usage.sum(|_| true).sources.cast_unsigned()
     }
 
     /// All committed states, in no particular order.
@@ -336,6 +324,7 @@ impl StateTable {
         for key in &expired {
             self.set_in_memory(key, SourceState::default());
         }
+        self.update_charge();
         timers
     }
 
@@ -352,16 +341,18 @@ impl StateTable {
         self.timers.insert((until_ms, key.clone()));
     }
 
-    /// Postpones the dropping of the keys that have expired by `now_ms`.
-    pub(crate) fn keep_expired_keys(&mut self, now_ms: i64, until_ms: i64) {
+    /// Postpones the dropping of the keys in the selected scopes that have expired by `now_ms`.
+    pub(crate) fn keep_expired_keys(&mut self, now_ms: i64, until_ms: i64, scopes: &[usize]) {
         let due = self.timers.iter().take_while(|(due_ms, _)| *due_ms <= now_ms).map(|(_, key)| key);
-        let expired: Vec<StateKey> = due.filter(|key| key.0 & KEY_SCOPE_FLAG != 0).cloned().collect();
+        let expired: Vec<StateKey> =
+            due.filter(|key| key.0 & KEY_SCOPE_FLAG != 0 && scopes.contains(&key.0)).cloned().collect();
         expired.iter().for_each(|key| self.postpone(key, until_ms));
     }
 
-    /// Changes a state in memory only: for a table that is never stored, or to drop a record that has expired.
-    pub(crate) fn set_in_memory(&mut self, key: &StateKey, state: SourceState) {
-        self.set(key, state, 0);
+    /// Changes a state in memory only: for a table that is never stored, or to drop a record that has expired. Returns
+    /// whether the entry is new.
+    pub(crate) fn set_in_memory(&mut self, key: &StateKey, state: SourceState) -> bool {
+        self.set(key, state, 0)
     }
 
     /// Adds a change to `changes`. With `limits`, a change that grows the table beyond them is refused.
@@ -377,9 +368,9 @@ impl StateTable {
     ) -> Result<(), PluginFault> {
         let Some(growth) = self.growth(changes, &key, &state) else { return Ok(()) };
         if let Some(limits) = limits {
-            limits.check(self.staged_usage(changes), growth)?;
+            self.admit(limits, self.staged_usage(changes), growth)?;
         }
-        changes.growth += growth;
+        changes.growth.add(key.0, growth);
         changes.states.insert(key, state);
         Ok(())
     }
@@ -395,14 +386,15 @@ impl StateTable {
         mut entries: Vec<(StateKey, SourceState)>,
         check: impl FnOnce(StateUsage, StateUsage) -> Result<(), E>,
     ) -> Result<StateUsage, E> {
-        let mut total = StateUsage::default();
+        let mut by_scope = UsageByScope::default();
         entries.retain(|(key, state)| {
             let growth = self.growth(changes, key, state);
-            total += growth.unwrap_or_default();
+            by_scope.add(key.0, growth.unwrap_or_default());
             growth.is_some()
         });
+        let total = by_scope.sum(|_| true);
         check(self.staged_usage(changes), total)?;
-        changes.growth += total;
+        changes.growth.merge(&by_scope);
         changes.states.extend(entries);
         Ok(total)
     }
@@ -417,7 +409,8 @@ impl StateTable {
     /// Keeps staged changes for a later commit. Further changes are staged on top of them.
     pub fn add_uncommitted(&mut self, changes: StateChanges) {
         self.uncommitted.states.extend(changes.states);
-        self.uncommitted.growth += changes.growth;
+        self.uncommitted.growth.merge(&changes.growth);
+        self.update_charge();
     }
 
     /// Like [`StateTable::prepare`] for the kept changes. If the commit fails, call
@@ -453,13 +446,16 @@ impl StateTable {
     pub fn discard_uncommitted(&mut self) {
         self.committing = StateChanges::default();
         self.uncommitted = StateChanges::default();
+        self.update_charge();
     }
 
     /// Adds the statements that store `changes`. Pass the result to [`StateTable::apply`] once they are committed.
     pub fn prepare(&self, changes: StateChanges, statements: &mut Vec<Statement>) -> PreparedStates {
         let StateChanges { mut states, growth } = changes;
-        let deleted_segments =
-            self.plan_compaction(&mut states, self.current_bytes.saturating_add_signed(growth.bytes));
+        let growth = growth.sum(|_| true);
+        // This ignores that small states are rounded up, which is close enough for compaction.
+        let log_growth = growth.bytes - growth.entries * (ENTRY_OVERHEAD_BYTES - RECORD_OVERHEAD_BYTES).cast_signed();
+        let deleted_segments = self.plan_compaction(&mut states, self.current_bytes.saturating_add_signed(log_growth));
         let owner = || Value::Int(self.owner.cast_signed());
         if let Some(last) = deleted_segments.checked_sub(1) {
             let values = vec![owner(), Value::Int(self.segments[last].number)];
@@ -477,8 +473,8 @@ impl StateTable {
                 segment.keys.push(key.clone());
                 let step = key.0 as u32;
                 let source = key.1.as_str().to_owned();
-                let wake_ms = state.wake_ms;
-                list.records.push(StateRecord { step, source, state: state.bytes.clone(), wake_ms });
+                let SourceState { bytes, wake_ms, device } = state.clone();
+                list.records.push(StateRecord { step, source, state: bytes, wake_ms, device });
             }
             statements.push(Statement {
                 // The owner may have been deleted while its plugin ran.
@@ -520,22 +516,29 @@ impl StateTable {
         deleted
     }
 
-    /// Updates the table after the commit.
-    pub fn apply(&mut self, PreparedStates { mut states, deleted_segments, new_segments }: PreparedStates) {
+    /// Updates the table after the commit, and returns the keys of the new entries.
+    pub fn apply(&mut self, prepared: PreparedStates) -> Vec<StateKey> {
+        let PreparedStates { mut states, deleted_segments, new_segments } = prepared;
         self.committing = StateChanges::default();
         self.log_bytes -= self.segments.drain(..deleted_segments).map(|segment| segment.bytes).sum::<usize>();
+        let mut new_keys = Vec::new();
         for segment in new_segments {
             for key in &segment.keys {
-                self.set(key, states.remove(key).unwrap_or_default(), segment.number);
+                if self.set(key, states.remove(key).unwrap_or_default(), segment.number) {
+                    new_keys.push(key.clone());
+                }
             }
             self.log_bytes += segment.bytes;
             self.segments.push_back(segment);
         }
+        self.update_charge();
+        new_keys
     }
 
-    fn set(&mut self, key: &StateKey, state: SourceState, segment: i64) {
+    /// Returns whether the entry is new.
+    fn set(&mut self, key: &StateKey, state: SourceState, segment: i64) -> bool {
         let wake_ms = state.wake_ms;
-        self.limited_sources += state.usage(key).sources;
+        let mut growth = state.usage(key);
         let replaced = if state.is_empty() {
             self.states.remove(key)
         } else {
@@ -543,13 +546,15 @@ impl StateTable {
             self.states.insert(key.clone(), (state, segment))
         };
         if let Some((before, _)) = replaced {
-            self.limited_sources -= before.usage(key).sources;
+            growth = growth - before.usage(key);
             self.current_bytes -= before.record_bytes(key);
             if let Some(wake_ms) = before.wake_ms {
                 self.timers.remove(&(self.postponed.remove(key).unwrap_or(wake_ms), key.clone()));
             }
         }
         self.timers.extend(wake_ms.map(|wake_ms| (wake_ms, key.clone())));
+        self.committed_usage.add(key.0, growth);
+        growth.entries > 0
     }
 }
 
@@ -585,7 +590,7 @@ mod tests {
                 let mut after = expected.clone();
                 for (source, length, wake_ms) in batch {
                     let key: StateKey = (usize::from(source % 2), (source / 2).to_string().as_str().into());
-                    let state = SourceState { bytes: vec![round as u8; length].into(), wake_ms };
+                    let state = SourceState { bytes: vec![round as u8; length].into(), wake_ms, device: round as u64 };
                     table.stage(&mut changes, key.clone(), state.clone(), None).unwrap();
                     after.insert(key, state);
                 }

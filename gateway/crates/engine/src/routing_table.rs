@@ -2,8 +2,7 @@
 //!
 //! A `SubscriptionRoute` is replaced atomically, so a message sees either the old or the new version of a plugin.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -19,7 +18,7 @@ use super::plugin_state::StateTable;
 use super::subscription_extension::{
     CanaryRollback, CanarySpec, OnFault, PluginPosition, PluginRef, SubscriptionExtension,
 };
-use super::subscription_state::{StatePool, SubscriptionState};
+use super::subscription_state::{SourceDeletion, StatePool, SubscriptionState};
 
 /// An active subscription: the topic that gets its messages, and the plugins that process them.
 #[derive(Debug)]
@@ -255,33 +254,26 @@ impl RoutingTable {
         })
     }
 
-    /// While this is on, the state of a filter or transform outlasts its replacement, so that it can come back.
-    pub fn keep_replaced_state(&self, keeps: bool) {
-        let tenants = self.write();
-        let has_kept = self.state_pool.keeps_replaced.swap(keeps, Ordering::Relaxed);
-        if keeps || !has_kept {
-            return;
-        }
-        for routes in tenants.values() {
-            for (state, route) in routes.states.iter().filter_map(|(id, state)| Some((state, routes.by_id.get(id)?))) {
-                state.follow_route(route);
-            }
-        }
-    }
-
-    /// Loads the stored state of the subscriptions' plugins. Their routes may be inserted before or after.
+    /// Loads the stored state of the subscriptions' plugins. Their routes may be inserted before or after. The state
+    /// of sources that `is_deleted` selects is deleted, because the gateway may have stopped before it could do that.
     ///
     /// # Errors
     /// Fails if the database cannot be read.
-    pub async fn load_states(&self, store: &sqlx::SqlitePool) -> Result<(), StoreError> {
+    pub async fn load_states(
+        &self,
+        store: &sqlx::SqlitePool,
+        is_deleted: impl Fn(&Tenant, &SourceId) -> bool,
+    ) -> Result<(), StoreError> {
         let sql = "SELECT tenant, id FROM (SELECT tenant, id FROM subscription UNION ALL SELECT tenant, id FROM ngsi_subscription)
                    WHERE EXISTS (SELECT 1 FROM plugin_state WHERE owner = id)";
         let owners: Vec<(String, i64)> = sqlx::query_as(sql).fetch_all(store).await?;
         for (tenant, id) in owners {
             let id = id.cast_unsigned();
             let state = SubscriptionState::new(StateTable::load(store, id).await?, id, true, self.state_pool.clone());
+            let tenant = Tenant::from(tenant.as_str());
+            state.delete_sources(|source| is_deleted(&tenant, source));
             let mut tenants = self.write();
-            let routes = tenants.entry(tenant.as_str().into()).or_default();
+            let routes = tenants.entry(tenant).or_default();
             if let Some(route) = routes.by_id.get(&id) {
                 state.follow_route(route);
             }
@@ -314,6 +306,31 @@ impl RoutingTable {
         let tenants = self.read();
         let Some(TenantRoutes { by_id, states, .. }) = tenants.get(tenant) else { return Vec::new() };
         states.iter().filter_map(|(id, state)| Some((by_id.get(id)?.clone(), state.clone()))).collect()
+    }
+
+    /// Like [`RoutingTable::states`], for all tenants.
+    pub(super) fn all_states(&self) -> Vec<(Arc<SubscriptionRoute>, Arc<SubscriptionState>)> {
+        let tenants: Vec<Tenant> = self.read().keys().cloned().collect();
+        tenants.iter().flat_map(|tenant| self.states(tenant)).collect()
+    }
+
+    /// Resolves once a source has got its first state since the last call.
+    pub(super) async fn wait_for_new_sources(&self) {
+        self.state_pool.new_sources.notified().await;
+    }
+
+    /// The value of [`crate::writer::Change::deleted_sources`] for a change that deletes these sources.
+    pub fn source_deletion(
+        &self,
+        tenant: &Tenant,
+        sources: impl Iterator<Item = SourceId>,
+    ) -> Option<Arc<SourceDeletion>> {
+        let sources: HashSet<_> = sources.collect();
+        if sources.is_empty() {
+            return None;
+        }
+        let states = self.read().get(tenant)?.states.values().cloned().collect();
+        Some(Arc::new(SourceDeletion::new(states, sources)))
     }
 
     /// The backlog time at which the next timer of the tenant's processors is due, or the next key expires.

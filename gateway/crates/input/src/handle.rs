@@ -8,6 +8,7 @@ use parking_lot::RwLock;
 use tidegate_base::net::backoff::ExponentialBackoff;
 use tidegate_base::raw_message::RawMessage;
 use tidegate_core::devices::deferred_data::DeferredDataSource;
+use tidegate_core::devices::external_id::ExternalId;
 use tidegate_core::error::ApiError;
 use tidegate_core::gate;
 use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
@@ -57,6 +58,8 @@ pub struct Input {
     /// Cancelled once the decoder is no longer a placeholder.
     pub(super) loaded: CancellationToken,
     pub(super) outbox: Arc<RemoteOutbox>,
+    /// The ids of the deleted devices whose state the worker has yet to delete.
+    pub(super) deleted_devices: parking_lot::Mutex<Vec<ExternalId>>,
 }
 
 impl Input {
@@ -303,6 +306,10 @@ impl Input {
                 self.wait_for_work(retry_at).await;
                 continue;
             }
+            let deleted_devices = std::mem::take(&mut *self.deleted_devices.lock());
+            if !deleted_devices.is_empty() {
+                Box::pin(worker.forget_devices(&deleted_devices)).await;
+            }
             let stepped = worker.step(&active).await;
             drop((worker, active));
             if stepped.is_err() || has_failed {
@@ -355,5 +362,10 @@ impl DeferredDataSource for Input {
                 drop(self.lock_idle_worker().await);
             }
         })
+    }
+
+    fn forget_devices(&self, ids: &[ExternalId]) {
+        self.deleted_devices.lock().extend_from_slice(ids);
+        self.queue.wakeup.notify_one();
     }
 }

@@ -15,7 +15,8 @@ use tidegate_base::reading::DiscreteValue;
 use tidegate_core::App;
 use tidegate_core::devices::external_id_index::SERIAL_TYPE;
 use tidegate_core::discrete::ONLINE;
-use tidegate_engine::plugin_state::{SourceState, StateChanges, StateKey, StateLimits, StateTable};
+use tidegate_engine::plugin_state::{SourceState, StateChanges, StateKey, StateTable};
+use tidegate_engine::state_limits::StateLimits;
 use tidegate_plugin::{ReportedValues, StatefulOutcome};
 
 use crate::discovery::availability;
@@ -139,8 +140,8 @@ impl HubTracker<'_> {
         // An offline hub with devices is exempt from the limits, so that a full table cannot hide an outage.
         let is_exempt = key.0 == OFFLINE_HUB_SCOPE && self.has_devices(changes, key.1.as_str());
         let limits = (!is_exempt).then(|| StateLimits::from(&self.app.config));
-        if let Err(fault) = self.states.stage(changes, key, SourceState { bytes, wake_ms: None }, limits) {
-            let text = format!("some devices will not go offline with their hub, because that would need {fault}");
+        if let Err(fault) = self.states.stage(changes, key, SourceState::from(bytes), limits) {
+            let text = format!("some devices will not go offline with their hub, because {fault}");
             self.queue.notices.report("hubs:limit", &text, self.app.clock.now_ms());
         }
     }
@@ -151,11 +152,14 @@ impl HubTracker<'_> {
     }
 }
 
+/// The key of the device with this type and value of an external id.
+pub(crate) fn device_key(kind: &str, value: &str) -> StateKey {
+    (DEVICE_SCOPE, [kind, value].join("\0").as_str().into())
+}
+
 /// The key of each device that a message is about, and its value `online` if the message has that.
 fn devices_of(outcome: &StatefulOutcome) -> Vec<(StateKey, Option<bool>)> {
-    let key = |kind: Option<&str>, value: &str| {
-        (DEVICE_SCOPE, [kind.unwrap_or(SERIAL_TYPE), value].join("\0").as_str().into())
-    };
+    let key = |kind: Option<&str>, value: &str| device_key(kind.unwrap_or(SERIAL_TYPE), value);
     let mut devices = Vec::new();
     for reported in &outcome.values {
         let is_online = reported.values.iter().find_map(|(name, value)| match value {

@@ -200,6 +200,7 @@ impl Inputs {
         let input = Input {
             loaded: CancellationToken::new(),
             outbox: Arc::default(),
+            deleted_devices: parking_lot::Mutex::default(),
             queue,
             context,
             active: RwLock::new(active.clone()),

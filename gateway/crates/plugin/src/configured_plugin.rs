@@ -15,7 +15,7 @@ use super::faults::usage_and_failures::UsageCounters;
 use super::memory::reservation::{MemoryNeed, Reservation};
 use super::model::settable::{CommandSupport, Settable};
 use super::model::source_key::SourceKey;
-use super::sandbox::instance_cache::{StatefulPermit, state_lost_counter};
+use super::sandbox::instance_cache::StatefulPermit;
 use super::uses::registry::UseLease;
 use super::uses::shared_call::SharedCall;
 use super::workers::pace::Pace;
@@ -264,13 +264,6 @@ impl PluginInstance {
     #[must_use]
     pub fn fingerprint(&self) -> u32 {
         self.0.fingerprint
-    }
-
-    /// Records that the state of a source was discarded to stay within the limit on sources.
-    pub fn record_evicted_source(&self) {
-        self.0.plugin_use.counters.record_evicted_source();
-        self.0.usage.record_evicted_source();
-        state_lost_counter("sources").increment(1);
     }
 
     pub(super) fn record_instance_state(&self) {

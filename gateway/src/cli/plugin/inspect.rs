@@ -298,9 +298,6 @@ pub(crate) fn usage_table(usage: &SubscriptionUsage) -> Vec<String> {
         if counters.late > 0 {
             rows.push(format!("{} messages were late for {name}", counters.late));
         }
-        if let Some(count) = counters.evicted_sources {
-            rows.push(format!("{count} sources were evicted from the state of {name}, which is limited to 10000"));
-        }
         if counters.state_in_instance == Some(true) {
             rows.push(format!("{name} keeps state in its instance, where a restart or a crash loses it"));
         }

@@ -55,12 +55,13 @@ use tidegate_engine::dead_letters::ConsumerDeadLetters;
 use tidegate_engine::delivery::ConnectionEpochs;
 use tidegate_engine::held_retries::HeldRetrier;
 use tidegate_engine::object_ids::ObjectIds;
+use tidegate_engine::orphaned_state::delete_orphaned_state;
 use tidegate_engine::output::OutputManager;
 use tidegate_engine::pipeline::{Pipeline, PipelineLimits};
 use tidegate_engine::plugin_registry::{PluginRegistry, RegistryLimits};
-use tidegate_engine::plugin_state::StateLimits;
 use tidegate_engine::quarantine_storage;
 use tidegate_engine::routing_table::RoutingTable;
+use tidegate_engine::state_limits::StateLimits;
 use tidegate_engine::tables::{TableLimits, TableRegistry};
 use tidegate_engine::writer::{ConsumerLimits, Writer};
 use tidegate_fleet::link::{Centre, SiteLinks};
@@ -188,9 +189,9 @@ pub(super) async fn start_components(
         RegistryLimits { max_versions: config.plugins.versions_per_tenant, max_bytes: config.plugins.tenant_bytes };
     let registry = PluginRegistry::new(readers.clone(), writer.clone(), plugins.clone(), registry_limits);
     let pending_subscriptions = activate_stored(&readers, &registry, &subscription_index, &routes).await?;
-    // A revision may be on trial. `revisions::resume_at_startup` finds that out.
-    routes.keep_replaced_state(config.rollouts.accept_from.is_some());
-    routes.load_states(&readers).await?;
+    let is_deleted = inventory.deleted_source_check();
+    routes.load_states(&readers, &is_deleted).await?;
+    tokio::spawn(supervised("orphaned state", delete_orphaned_state(routes.clone(), topics.clone(), is_deleted)));
     registry.prune_compiled_code().await?;
     let users = load_users(&readers).await?;
     let first_admin = if users.is_empty() { Some(create_first_admin(previous_run).await?) } else { None };

@@ -43,7 +43,6 @@ pub fn resume_at_startup(app: &AdminState) -> BoxFuture<'_, Result<bool, ApiErro
             return Ok(false);
         }
         let has_trial = state.trial.is_some();
-        app.routes.keep_replaced_state(has_trial);
         let has_revision = state.current.offer.is_some();
         if let Some(trial) = &mut state.trial {
             trial.starts += 1;

@@ -164,7 +164,6 @@ impl StoredRevisions {
             }
             None => app.writer.commit_bookkeeping(statements).await?,
         }
-        app.routes.keep_replaced_state(self.trial.is_some());
         *app.revisions.state.lock() = self;
         Ok(())
     }

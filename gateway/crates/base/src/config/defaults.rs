@@ -163,8 +163,8 @@ impl Default for PluginsConfig {
             quarantine_seconds: 60,
             results_per_message: 1_000,
             state_bytes: 64 * KIB,
-            state_sources: 100_000,
-            state_total_bytes: 32 * MIB,
+            state_sources: 10_000_000,
+            state_total_bytes: 48 * MIB,
             state_memory_bytes: 128 * MIB,
             wakeups_per_second: 2_000,
         }

@@ -483,11 +483,11 @@ pub struct PluginsConfig {
     /// that the `state` of a JavaScript filter or transform then
     /// [stays in its instance](plugins.md#state-in-the-instance).
     pub state_bytes: usize,
-    /// Maximum sources for which decoders or processors have state or a timer, per input or subscription.
-    /// Exceeding it is a fault of the message.
+    /// Maximum sources for which one decoder or processor has state or a timer. Exceeding it is a fault of the message.
+    /// By default, only the limits on bytes matter.
     pub state_sources: usize,
-    /// Maximum state of all sources and keys together, per input or subscription. It is kept in memory. Exceeding it
-    /// is a fault of the message.
+    /// Maximum state and keys of one use of a plugin, for all its sources together. At
+    /// [this limit](plugins.md#when-the-state-is-full), the message of a new source is a fault.
     pub state_total_bytes: usize,
     /// Maximum [state](plugins.md#state) and keys of all plugins together, beyond the share that each use has. One use
     /// can take two thirds of what the others leave. Exceeding it is a fault of the message.

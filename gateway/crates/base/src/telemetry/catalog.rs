@@ -736,9 +736,10 @@ const PLUGINS: &[Metric] = &[
         Counter "tidegate_plugin_faults_total", labels: [plugin, tenant, version, kind], unit: "faults",
         help: "Failed calls and rejected messages. Kinds: the plugin crashed (`trap`), exceeded its time limit \
             (`deadline`) or memory limit (`memory`), returned the wrong number of results (`wrong_length`), invalid \
-            output (`output`) or an error (`refused`), was not called because of a shutdown (`stopped`) or is in \
-            quarantine (`quarantined`). `unavailable` and `loading` are always 0 here: to find plugins that are not \
-            loaded, use `tidegate_messages_held` and the usage statistics of the subscription.",
+            output (`output`) or an error (`refused`), had no space for more state (`state_full`), was not called \
+            because of a shutdown (`stopped`) or is in quarantine (`quarantined`). `unavailable` and `loading` are \
+            always 0 here: to find plugins that are not loaded, use `tidegate_messages_held` and the usage statistics \
+            of the subscription.",
         alert: "Any kind except `stopped`.",
     },
     metric! {
@@ -747,10 +748,9 @@ const PLUGINS: &[Metric] = &[
         alert: "Above 0.",
     },
     metric! {
-        Counter "tidegate_plugin_state_lost_total", labels: [reason], unit: "instances or sources",
+        Counter "tidegate_plugin_state_lost_total", labels: [reason], unit: "instances",
         help: "Plugin instances that lost their state, because a call failed (`trap`) or because existing \
-            subscriptions need more than `plugins.instances` or `plugins.total_memory_bytes` allows (`eviction`). `sources` counts \
-            the sources whose state a filter or transform has discarded, because it has more than 10,000.",
+            subscriptions need more than `plugins.instances` or `plugins.total_memory_bytes` allows (`eviction`).",
         alert: "A steady rate.",
     },
     metric! {

@@ -1,5 +1,6 @@
 //! Commits device data that is waiting for the next deferred commit, for work that must not overtake it. For example, a
-//! reading that arrived before the deletion of its device would create the device again.
+//! reading that arrived before the deletion of its device would create the device again. The same components learn of
+//! the deletion afterwards.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -9,6 +10,8 @@ use parking_lot::Mutex;
 use tidegate_base::message::Tenant;
 use tokio::time::timeout;
 
+use super::external_id::ExternalId;
+
 /// A stuck plugin must not prevent a deletion.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -16,6 +19,9 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 pub trait DeferredDataSource: Send + Sync {
     /// Commits that data now. The future may be dropped.
     fn commit_deferred(&self) -> BoxFuture<'_, ()>;
+
+    /// Starts deleting what the component keeps for the deleted devices that had these ids.
+    fn forget_devices(&self, ids: &[ExternalId]);
 }
 
 /// The [`DeferredDataSource`]s of all tenants.
@@ -36,6 +42,13 @@ impl DeferredData {
         let sources = self.sources_of(tenant);
         let commits: Vec<_> = sources.iter().map(|source| source.commit_deferred()).collect();
         let _ = timeout(COMMIT_TIMEOUT, join_all(commits)).await;
+    }
+
+    /// See [`DeferredDataSource::forget_devices`].
+    pub(super) fn forget_devices(&self, tenant: &Tenant, ids: &[ExternalId]) {
+        for source in self.sources_of(tenant) {
+            source.forget_devices(ids);
+        }
     }
 
     fn sources_of(&self, tenant: &Tenant) -> Vec<Arc<dyn DeferredDataSource>> {

@@ -37,8 +37,9 @@ pub struct CascadeOptions {
     pub force: bool,
 }
 
-/// Deletes an object and the descendants that `options` selects, with their subscriptions, links and external ids, in
-/// one commit. Fails unless the caller may delete them all. Rules first switch off what they have switched on there.
+/// Deletes an object and the descendants that `options` selects, with their subscriptions, links, external ids and
+/// plugin state, in one commit. Fails unless the caller may delete them all. Rules first switch off what they have
+/// switched on there.
 pub async fn delete_with_descendants(
     app: &App,
     caller: &Caller,
@@ -136,8 +137,12 @@ async fn delete_objects(
     let former: Vec<_> = to_delete.iter().filter_map(|id| FormerAddress::of_deleted(app, tenant, *id)).collect();
     let mut statements = managed_object::delete_statements(to_delete);
     statements.extend(FormerAddress::statements(&former));
-    let outcome = submit(app, tenant, mode, messages, Change::deleting_rows(statements)).await?;
+    let deleted_sources = app.routes.source_deletion(tenant, messages.iter().map(|message| message.source.clone()));
+    let change = Change { deleted_sources, ..Change::deleting_rows(statements) };
+    let outcome = submit(app, tenant, mode, messages, change).await?;
     if outcome.stored {
+        let external_ids: Vec<_> = to_delete.iter().flat_map(|id| app.inventory.external_ids(*id)).collect();
+        app.deferred_data.forget_devices(tenant, &external_ids);
         app.inventory.former_addresses.extend(former);
         for id in to_delete {
             app.inventory.remove(*id);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tidegate_base::fast_hash::FastHashMap;
-use tidegate_base::message::Tenant;
+use tidegate_base::message::{SourceId, Tenant};
 use tidegate_plugin::SourceDirectory;
 
 use super::external_id::ExternalId;
@@ -380,6 +380,12 @@ impl InventoryIndex {
 
     fn write(&self) -> RwLockWriteGuard<'_, IndexState> {
         self.state.write()
+    }
+
+    /// Returns a check whether a message's source is the id of an object that does not exist.
+    pub fn deleted_source_check(self: &Arc<Self>) -> impl Fn(&Tenant, &SourceId) -> bool + use<> {
+        let index = self.clone();
+        move |tenant: &Tenant, source: &SourceId| source.as_str().parse().is_ok_and(|id| !index.exists(tenant, id))
     }
 }
 

@@ -28,6 +28,7 @@ use super::{TopicMessage, gap_messages};
 use crate::backlog::topic_log::ParkMode;
 use crate::consumer::{Cursor, Slot};
 use crate::losses::Loss;
+use crate::subscription_state::SourceDeletion;
 
 /// How long a redundant cursor row may be left out. The row also has the time of the last acknowledgement.
 const CURSOR_ROW_INTERVAL_MS: i64 = 10_000;
@@ -72,6 +73,8 @@ pub(crate) struct StagedBatch {
     pub(super) dropping_consumers: Vec<(Arc<Topic>, Box<str>)>,
     /// The losses that the commit causes.
     pub(crate) losses: Vec<Loss>,
+    /// The sources whose state the commit deletes.
+    pub(crate) deleted_sources: Vec<Arc<SourceDeletion>>,
 }
 
 pub(super) struct AppendedMessage {

@@ -13,5 +13,5 @@ mod source_slot;
 pub(crate) use cursor::Cursor;
 pub(crate) use group::{AckOutcome, ConsumerGroup, MemberId, MessageOrigin, MessageRef};
 pub use group::{ConsumerKind, GroupLimits, JoinError};
-pub use source_slot::slot_of;
 pub(crate) use source_slot::{Slot, slot_of_frame};
+pub use source_slot::{hash as stable_hash, slot_of};

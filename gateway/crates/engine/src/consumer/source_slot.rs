@@ -22,8 +22,9 @@ fn slot_of_text(source: &str) -> Slot {
     u16::try_from(hash(source) >> 48).expect("invariant: 16 bits are left")
 }
 
-/// FNV-1a, followed by `mix_bits`.
-pub(super) fn hash(text: &str) -> u64 {
+/// FNV-1a, followed by `mix_bits`. Its results are stored, so it must never change.
+#[must_use]
+pub fn hash(text: &str) -> u64 {
     mix_bits(
         text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)),
     )

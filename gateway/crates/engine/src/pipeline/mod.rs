@@ -61,7 +61,7 @@ use tokio_util::task::TaskTracker;
 use super::backlog::{BodyCache, Demand, MissedTopics, TopicRegistry};
 use super::routing_table::{RoutingTable, SubscriptionRoute};
 use super::writer::{Change, CommitReply, WriteError, Writer};
-use crate::plugin_state::StateLimits;
+use crate::state_limits::StateLimits;
 use crate::subscription_state::StatePool;
 
 /// A batch stops collecting at this many messages.
@@ -126,7 +126,7 @@ struct PipelineState {
     queues: Mutex<FastHashMap<Tenant, Arc<TenantQueue>>>,
     tasks: TaskTracker,
     stop_releases: CancellationToken,
-    /// Replays have their own limit on state, so that they cannot make live plugins fail.
+    /// The writer does not save the states of replays.
     replay_states: Arc<StatePool>,
 }
 

@@ -236,7 +236,7 @@ impl ProcessorRun<'_> {
             return Err(PluginFault::Output(text.into()));
         }
         let wake_ms = outcome.wake_after_ms.map(|delay| store.calls[position].now_ms + i64::from(delay));
-        let state = SourceState { bytes: outcome.state.clone(), wake_ms };
+        let state = SourceState { bytes: outcome.state.clone(), wake_ms, ..SourceState::default() };
         store.apply(position, Some((&routed.message.source, state)), outcome.key_writes.clone())?;
         if outcome.is_late {
             store.instance.record_late();

@@ -54,8 +54,9 @@ impl PipelineState {
                     state.next_due_ms().is_some_and(|due| due <= now_ms);
                 continue;
             }
-            let is_waiting = background.has_topic(&route.topic);
-            if is_waiting || self.topics.get(&route.topic).is_some_and(|topic| topic.has_blocked_slots()) {
+            let is_waiting = background.has_topic(&route.topic)
+                || self.topics.get(&route.topic).is_some_and(|topic| topic.has_blocked_slots());
+            if is_waiting && self.plugins.memory().has_spare_state_capacity() {
                 state.keep_expired_keys(now_ms, now_ms + KEY_DELAY_MS, self.limits.state);
             }
             let due = state.take_due(now_ms, per_tick as usize);

@@ -6,8 +6,9 @@ use bytes::Bytes;
 use tidegate_base::message::SourceId;
 use tidegate_plugin::{KeyWrite, PluginFault, PluginInstance, StateStore, StateWrites};
 
-use super::{SharedTransaction, StateScope, SubscriptionState, WriteOrigin};
-use crate::plugin_state::{SourceState, StateKey, StateLimits};
+use super::{SharedTransaction, StateScope, SubscriptionState, WriteLimits, WriteOrigin};
+use crate::plugin_state::{SourceState, StateKey};
+use crate::state_limits::StateLimits;
 
 /// Starts the stored form of a key's value, which may be empty, because an empty state means a deletion.
 const VALUE_MARKER: u8 = b'=';
@@ -16,7 +17,7 @@ const VALUE_MARKER: u8 = b'=';
 pub(crate) struct CallStore {
     pub(crate) state: Arc<SubscriptionState>,
     pub(crate) scope: StateScope,
-    /// Counts the sources that are evicted.
+    /// The use that the state is charged to.
     pub(crate) instance: PluginInstance,
     pub(crate) limits: StateLimits,
     /// One for each message.
@@ -57,10 +58,9 @@ impl CallStore {
         let source_state = source_state.map(|(source, state)| ((self.scope.stored(false), source.clone()), state));
         let keys = keys.into_iter().map(|write| key_entry(self.scope, write, *now_ms));
         let changes = source_state.into_iter().chain(keys).collect();
-        if self.state.write(transaction, Some(*origin), changes, Some(self.limits))? {
-            self.instance.record_evicted_source();
-        }
-        Ok(())
+        let open_account = || self.instance.state_account();
+        let limits = WriteLimits { scope: self.scope, limits: self.limits, open_account: &open_account };
+        self.state.write(transaction, Some(*origin), changes, Some(limits))
     }
 }
 
@@ -75,6 +75,7 @@ pub fn key_entry(scope: StateScope, write: KeyWrite, now_ms: i64) -> (StateKey, 
             [&[VALUE_MARKER], &*value].concat().into()
         },
         wake_ms: ttl_ms.map(|ttl_ms| now_ms + ttl_ms),
+        ..SourceState::default()
     });
     ((scope.stored(true), (*key).into()), state.unwrap_or_default())
 }
@@ -96,7 +97,7 @@ impl StateStore for CallStore {
     }
 
     fn write(&self, index: usize, source: &SourceId, writes: StateWrites) -> Result<(), PluginFault> {
-        let source_state = writes.source_state.map(|bytes| (source, SourceState { bytes, wake_ms: None }));
+        let source_state = writes.source_state.map(|bytes| (source, SourceState::from(bytes)));
         self.apply(index, source_state, writes.keys)
     }
 }

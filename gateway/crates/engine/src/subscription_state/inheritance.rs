@@ -35,8 +35,6 @@ impl SubscriptionState {
         for succession in successions(old, new) {
             let changes = succession.changes(&self.entries.lock().table);
             self.write(transaction.handle(), None, changes, None).expect("invariant: no limits apply");
-            // The list of the scope's sources is built again from the table.
-            self.entries.lock().recent_sources.remove(&succession.to);
         }
     }
 }

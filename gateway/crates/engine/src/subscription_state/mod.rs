@@ -12,8 +12,11 @@
 //!
 //! Evaluating those requests again would save their producers a retry. But it would call plugins twice for a message,
 //! and the cause of the refusal nearly always applies to them as well.
+//!
+//! Each plugin has a scope of its own, which is limited and charged separately (`crate::state_limits`).
 
 mod call_store;
+mod deletion;
 mod inheritance;
 mod inspection;
 mod replay;
@@ -26,16 +29,15 @@ mod transaction;
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
-use lru::LruCache;
 use parking_lot::Mutex;
 use tidegate_base::fast_hash::FastHashMap;
-use tidegate_base::message::SourceId;
-use tidegate_plugin::PluginFault;
+use tidegate_plugin::{PluginFault, StateAccount};
 
 pub use self::call_store::key_entry;
 pub(crate) use self::call_store::{CallContext, CallStore, key_value};
+pub use self::deletion::SourceDeletion;
+use self::deletion::is_source;
 pub use self::inspection::{ListedEntry, StateListing, StateSelection};
 pub(crate) use self::replay::ReplayState;
 pub use self::saving::StatePool;
@@ -43,11 +45,9 @@ pub use self::scope::StateScope;
 pub use self::transaction::StateTransaction;
 use self::transaction::Write;
 pub(crate) use self::transaction::{SharedTransaction, TransactionKind, WriteOrigin};
-use crate::plugin_state::{SourceState, StateChanges, StateKey, StateLimits, StateTable, StateUsage};
+use crate::plugin_state::{SourceState, StateChanges, StateKey, StateTable};
 use crate::routing_table::SubscriptionRoute;
-
-/// A filter or transform has state for this many sources. Beyond that, the least recently seen one is evicted.
-const MAX_SOURCES: usize = 10_000;
+use crate::state_limits::{StateCharge, StateLimits, StateUsage, UsageByScope};
 
 /// The state of one subscription's plugins. It outlives changes to the subscription's route.
 pub struct SubscriptionState {
@@ -63,14 +63,23 @@ struct Entries {
     table: StateTable,
     /// The writes of open transactions, oldest first.
     pending: HashMap<StateKey, VecDeque<PendingWrite>>,
-    pending_growth: StateUsage,
+    pending_growth: UsageByScope,
     write_count: u64,
     /// The scopes of the route's filters and transforms. `None` until the route is known.
     derived_scopes: Option<Vec<StateScope>>,
-    /// The sources with state, by derived scope. After a restart, their order is arbitrary.
-    recent_sources: FastHashMap<StateScope, LruCache<SourceId, ()>>,
-    /// This state's part of [`StatePool::bytes`].
-    counted_bytes: isize,
+    /// For each plugin that has used state.
+    charges: FastHashMap<StateScope, StateCharge>,
+    /// See [`SubscriptionState::take_new_sources`].
+    new_sources: Vec<StateKey>,
+}
+
+/// The limits on the write of a plugin's call.
+#[derive(Clone, Copy)]
+struct WriteLimits<'a> {
+    scope: StateScope,
+    limits: StateLimits,
+    /// Called at the plugin's first write.
+    open_account: &'a dyn Fn() -> StateAccount,
 }
 
 struct PendingWrite {
@@ -85,39 +94,48 @@ impl SubscriptionState {
         let entries = Entries {
             table,
             pending: HashMap::new(),
-            pending_growth: StateUsage::default(),
+            pending_growth: UsageByScope::default(),
             write_count: 0,
             derived_scopes: None,
-            recent_sources: FastHashMap::default(),
-            counted_bytes: 0,
+            charges: FastHashMap::default(),
+            new_sources: Vec::new(),
         };
-        let state = Arc::new(Self { id, is_stored, pool, entries: Mutex::new(entries) });
-        state.update(|_| ());
-        state
+        Arc::new(Self { id, is_stored, pool, entries: Mutex::new(entries) })
     }
 
-    /// Changes the entries, and updates the pool's count.
+    /// Changes the entries, and frees the memory that they no longer need. Only [`StateCharge::admit`] may add any: at
+    /// the end of a commit, a write briefly counts twice, and that would pass the budget unchecked.
     fn update<T>(&self, change: impl FnOnce(&mut Entries) -> T) -> T {
         let mut entries = self.entries.lock();
+        let new_source_count = entries.new_sources.len();
         let result = change(&mut entries);
-        let bytes = entries.usage().bytes;
-        self.pool.bytes.fetch_add(bytes - std::mem::replace(&mut entries.counted_bytes, bytes), Relaxed);
+        for (scope, charge) in &entries.charges {
+            charge.shrink_to(entries.usage(*scope));
+        }
+        if entries.new_sources.len() > new_source_count {
+            self.pool.new_sources.notify_one();
+        }
         result
     }
 
-    /// Deletes the state of the filters and transforms that are not in this route.
+    /// Deletes the state of the filters and transforms that are not in this route, and charges the rest to its plugins.
     pub(crate) fn follow_route(self: &Arc<Self>, route: &SubscriptionRoute) {
-        if self.pool.keeps_replaced.load(Relaxed) {
-            self.entries.lock().derived_scopes = None;
-            return;
-        }
-        let scopes = StateScope::all_derived(route);
+        let plugins = StateScope::of_plugins(route);
+        let scopes: Vec<_> = plugins.iter().map(|(scope, _)| *scope).filter(|scope| scope.is_derived()).collect();
         let previous = self.entries.lock().derived_scopes.replace(scopes.clone());
         if previous.as_ref() != Some(&scopes) {
             self.delete(|key| {
                 let (scope, _) = StateScope::from_stored(key.0);
                 scope.is_derived() && !scopes.contains(&scope)
             });
+        }
+        let mut entries = self.entries.lock();
+        entries.charges.clear();
+        for (scope, instance) in plugins {
+            let usage = entries.usage(scope);
+            if usage.entries > 0 {
+                entries.charges.entry(scope).or_insert_with(|| StateCharge::new(instance.state_account(), usage));
+            }
         }
     }
 
@@ -129,18 +147,7 @@ impl SubscriptionState {
     fn delete(self: &Arc<Self>, is_deleted: impl Fn(&StateKey) -> bool) {
         self.accept_unsaved(|entries| {
             let deleted = entries.table.iter_latest().filter(|(key, _)| is_deleted(key));
-            let deletions: Vec<_> = deleted.map(|(key, _)| (key.clone(), SourceState::default())).collect();
-            for ((stored, source), _) in &deletions {
-                if let (scope, false) = StateScope::from_stored(*stored)
-                    && let Entry::Occupied(mut recent) = entries.recent_sources.entry(scope)
-                {
-                    recent.get_mut().pop(source);
-                    if recent.get().is_empty() {
-                        recent.remove();
-                    }
-                }
-            }
-            deletions
+            deleted.map(|(key, _)| (key.clone(), SourceState::default())).collect()
         });
     }
 
@@ -153,8 +160,8 @@ impl SubscriptionState {
             for (key, value) in writes {
                 if self.is_stored {
                     entries.table.stage(&mut changes, key, value, None).expect("invariant: no limits apply");
-                } else {
-                    entries.table.set_in_memory(&key, value);
+                } else if entries.table.set_in_memory(&key, value) && is_source(&key) {
+                    entries.new_sources.push(key);
                 }
             }
             entries.table.add_uncommitted(changes);
@@ -167,57 +174,40 @@ impl SubscriptionState {
 
     /// Returns an entry as the earlier requests have left it. It is empty if there is none.
     fn read(&self, transaction: &Arc<SharedTransaction>, key: &StateKey) -> SourceState {
-        let mut entries = self.entries.lock();
-        let value = entries.visible(transaction, key);
-        if !value.is_empty()
-            && let Some(recent) = entries.recent_sources_for(key)
-        {
-            recent.promote(&key.1);
-        }
-        value
+        self.entries.lock().visible(transaction, key)
     }
 
-    /// Adds changes to a transaction, unless they exceed a limit. Each key occurs once. Returns whether they have
-    /// evicted another source.
+    /// Adds changes to a transaction, unless they exceed a limit. Each key occurs once.
     fn write(
         self: &Arc<Self>,
         transaction: &Arc<SharedTransaction>,
         origin: Option<WriteOrigin>,
         changes: Vec<(StateKey, SourceState)>,
-        limits: Option<StateLimits>,
-    ) -> Result<bool, PluginFault> {
+        limits: Option<WriteLimits<'_>>,
+    ) -> Result<(), PluginFault> {
         self.update(|entries| {
-            let mut writes: Vec<_> =
+            let writes: Vec<_> =
                 changes.into_iter().filter_map(|(key, value)| entries.difference(transaction, key, value)).collect();
-            if let Some(limits) = limits {
+            if let Some(WriteLimits { scope, limits, open_account }) = limits {
                 let mut growth = StateUsage::default();
                 writes.iter().for_each(|(.., added)| growth += *added);
-                self.check_limits(entries, growth, limits)?;
+                if growth != StateUsage::default() {
+                    let usage = entries.usage(scope);
+                    let charge =
+                        entries.charges.entry(scope).or_insert_with(|| StateCharge::new(open_account(), usage));
+                    charge.admit(limits, usage, growth)?;
+                }
             }
-            let evicted = writes.first().and_then(|(key, value, _)| entries.track_source(key, value));
-            let has_evicted = evicted.is_some();
-            writes.extend(evicted.and_then(|key| entries.difference(transaction, key, SourceState::default())));
             for (key, value, growth) in writes {
-                entries.pending_growth += growth;
+                entries.pending_growth.add(key.0, growth);
                 entries.write_count += 1;
                 let number = entries.write_count;
                 let pending = PendingWrite { number, transaction: transaction.clone(), value: value.clone(), growth };
                 entries.pending.entry(key.clone()).or_default().push_back(pending);
                 transaction.data.lock().writes.push(Write { state: self.clone(), key, value, number, origin });
             }
-            Ok(has_evicted)
+            Ok(())
         })
-    }
-
-    fn check_limits(&self, entries: &Entries, growth: StateUsage, limits: StateLimits) -> Result<(), PluginFault> {
-        limits.check(entries.usage(), growth)?;
-        let limit = limits.all_subscriptions_bytes;
-        if growth.bytes > 0 && self.pool.bytes.load(Relaxed).saturating_add(growth.bytes) > limit.cast_signed() {
-            let text =
-                format!("state beyond {limit} bytes for all subscriptions together (plugins.state_memory_bytes)");
-            return Err(PluginFault::Output(text.into()));
-        }
-        Ok(())
     }
 
     fn remove_pending(&self, key: &StateKey, number: u64) {
@@ -227,7 +217,7 @@ impl SubscriptionState {
             if let Some(removed) =
                 writes.iter().position(|write| write.number == number).and_then(|at| writes.remove(at))
             {
-                entries.pending_growth = entries.pending_growth - removed.growth;
+                entries.pending_growth.add(key.0, StateUsage::default() - removed.growth);
             }
             if writes.is_empty() {
                 entry.remove();
@@ -238,7 +228,7 @@ impl SubscriptionState {
     /// The number of sources for which the processor at `step` has a state or a timer.
     pub(crate) fn processor_source_count(&self, step: usize) -> usize {
         let stored = StateScope::of_processor(step).stored(false);
-        self.entries.lock().table.iter_latest().filter(|(key, _)| key.0 == stored).count()
+        self.entries.lock().table.usage(|scope| scope == stored).entries.max(0).cast_unsigned()
     }
 
     /// Moves the entries of each processor to `new_step`, or deletes them if that is `None`. No other transaction may be
@@ -279,12 +269,13 @@ impl SubscriptionState {
         self.entries.lock().table.due_ms(timer)
     }
 
-    /// See [`StateTable::keep_expired_keys`]. Does nothing once the keys could take the space of live ones.
+    /// See [`StateTable::keep_expired_keys`]. It leaves out a plugin whose expired keys could take the space of live ones.
     pub(crate) fn keep_expired_keys(&self, now_ms: i64, until_ms: i64, limits: StateLimits) {
         let mut entries = self.entries.lock();
-        if limits.has_spare_capacity(entries.usage().bytes, self.pool.bytes.load(Relaxed)) {
-            entries.table.keep_expired_keys(now_ms, until_ms);
-        }
+        let has_capacity =
+            |stored: &usize| limits.has_spare_capacity(entries.usage(StateScope::from_stored(*stored).0));
+        let scopes: Vec<_> = entries.table.scopes().into_iter().filter(has_capacity).collect();
+        entries.table.keep_expired_keys(now_ms, until_ms, &scopes);
     }
 
     /// See [`StateTable::postpone`].
@@ -294,9 +285,11 @@ impl SubscriptionState {
 }
 
 impl Entries {
-    fn usage(&self) -> StateUsage {
-        let mut usage = self.table.staged_usage(&StateChanges::default());
-        usage += self.pending_growth;
+    /// What the states and keys of one plugin use.
+    fn usage(&self, scope: StateScope) -> StateUsage {
+        let is_own = |stored| StateScope::from_stored(stored).0 == scope;
+        let mut usage = self.table.usage(is_own);
+        usage += self.pending_growth.sum(is_own);
         usage
     }
 
@@ -318,36 +311,5 @@ impl Entries {
         let before = self.visible(writer, &key);
         let growth = value.usage(&key) - before.usage(&key);
         (before != value).then_some((key, value, growth))
-    }
-
-    /// The sources of the key's scope, if they are subject to [`MAX_SOURCES`].
-    fn recent_sources_for(&mut self, key: &StateKey) -> Option<&mut LruCache<SourceId, ()>> {
-        let (scope, is_key) = StateScope::from_stored(key.0);
-        let load = || {
-            let mut recent = LruCache::unbounded();
-            for ((_, source), _) in self.table.iter_latest().filter(|(other, _)| other.0 == key.0) {
-                recent.put(source.clone(), ());
-            }
-            recent
-        };
-        (scope.is_derived() && !is_key).then(|| self.recent_sources.entry(scope).or_insert_with(load))
-    }
-
-    /// Records the new state of a source, and returns the entry of the source that has to give way.
-    fn track_source(&mut self, key: &StateKey, value: &SourceState) -> Option<StateKey> {
-        let recent = self.recent_sources_for(key)?;
-        if value.is_empty() {
-            recent.pop(&key.1);
-        } else {
-            recent.put(key.1.clone(), ());
-        }
-        let (evicted, ()) = (recent.len() > MAX_SOURCES).then(|| recent.pop_lru())??;
-        Some((key.0, evicted))
-    }
-}
-
-impl Drop for SubscriptionState {
-    fn drop(&mut self) {
-        self.pool.bytes.fetch_sub(self.entries.get_mut().counted_bytes, Relaxed);
     }
 }

@@ -35,9 +35,9 @@ impl ReplayState {
     ) -> Result<Self, StoreError> {
         let state = Self::in_memory(subscription, pool);
         let stored = StateTable::load(store, owner).await?;
-        state
-            .current
-            .accept_unsaved(|_| stored.iter_latest().map(|(key, value)| (key.clone(), value.clone())).collect());
+        for (key, value) in stored.iter_latest() {
+            state.current.entries.lock().table.set_in_memory(key, value.clone());
+        }
         Ok(Self { stored: Some((stored, StateChanges::default())), ..state })
     }
 

@@ -1,24 +1,22 @@
 //! Adds the state of plugins to the writer's commits.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicIsize};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tidegate_store::Transaction;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::{StateTransaction, SubscriptionState, TransactionKind};
+use super::{SourceDeletion, StateTransaction, SubscriptionState, TransactionKind, is_source};
 use crate::plugin_state::{PreparedStates, SourceState, StateKey};
 use crate::writer::DEFERRED_INTERVAL;
 
 /// What the states of all subscriptions share.
 #[derive(Default)]
 pub struct StatePool {
-    /// The size of all states.
-    pub(super) bytes: AtomicIsize,
-    /// See [`crate::routing_table::RoutingTable::keep_replaced_state`].
-    pub(crate) keeps_replaced: AtomicBool,
+    /// Notified when a source gets its first state.
+    pub(crate) new_sources: Notify,
     unsaved: Mutex<UnsavedStates>,
 }
 
@@ -55,15 +53,16 @@ impl StatePool {
         self.unsaved.lock().due
     }
 
-    /// Adds the changes of `transactions`, and the unsaved ones, to `rows`. If nothing else needs the disk, they may be
-    /// left to a later commit.
+    /// Adds the changes of `transactions`, the `deletions` and the unsaved changes to `rows`. If nothing else needs the
+    /// disk, they may be left to a later commit.
     pub(crate) fn prepare<'a>(
         &self,
         transactions: &'a [&'a StateTransaction],
+        deletions: &[Arc<SourceDeletion>],
         rows: &mut Transaction,
     ) -> StateCommit<'a> {
         let due = self.save_due();
-        if transactions.is_empty() && due.is_none() {
+        if transactions.is_empty() && deletions.is_empty() && due.is_none() {
             return StateCommit::default();
         }
         let saves = !rows.is_empty()
@@ -80,6 +79,12 @@ impl StatePool {
                 let (_, writes) =
                     by_subscription.entry(write.state.id).or_insert_with(|| (write.state.clone(), Vec::new()));
                 writes.push((write.key.clone(), write.value.clone()));
+            }
+        }
+        for deletion in deletions {
+            for state in &deletion.states {
+                let (_, writes) = by_subscription.entry(state.id).or_insert_with(|| (state.clone(), Vec::new()));
+                deletion.apply_to(&state.entries.lock().table, writes);
             }
         }
         let mut tables = Vec::with_capacity(by_subscription.len());
@@ -101,7 +106,10 @@ impl StateCommit<'_> {
     pub(crate) fn finish(self) {
         for (state, changes) in self.tables {
             match changes {
-                PendingSave::Prepared(prepared) => state.update(|entries| entries.table.apply(prepared)),
+                PendingSave::Prepared(prepared) => state.update(|entries| {
+                    let new_keys = entries.table.apply(prepared);
+                    entries.new_sources.extend(new_keys.into_iter().filter(is_source));
+                }),
                 PendingSave::Postponed(writes) => state.accept_unsaved(|_| writes),
             }
         }

@@ -48,11 +48,15 @@ impl StateScope {
         Self(FIRST_DERIVED_SCOPE + number % FIRST_DERIVED_SCOPE)
     }
 
-    /// The scopes that the route's filters and transforms have or, once they are loaded, may have.
-    pub(super) fn all_derived(route: &SubscriptionRoute) -> Vec<Self> {
-        let of_world = |world| (0..route.instances(world).len()).map(move |step| Self::of_step(route, world, step));
-        let all = of_world(World::Filter).chain(of_world(World::Transform)).chain(Self::of_canary(route));
-        all.filter(|scope| scope.is_derived()).collect()
+    /// The plugins of the route with their scopes. The canary comes last.
+    pub(super) fn of_plugins(route: &SubscriptionRoute) -> Vec<(Self, &PluginInstance)> {
+        let mut plugins = Vec::new();
+        for world in [World::Filter, World::Transform] {
+            let steps = route.instances(world).iter().enumerate();
+            plugins.extend(steps.map(|(step, instance)| (Self::of_step(route, world, step), instance)));
+        }
+        plugins.extend(Self::of_canary(route).zip(route.canary.as_ref().map(|canary| &canary.instance)));
+        plugins
     }
 
     /// The scope that an entry with this stored number belongs to, and whether it is a key.

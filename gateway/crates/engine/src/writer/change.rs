@@ -1,5 +1,7 @@
 //! The changes that callers submit to the writer, and the writer's errors.
 
+use std::sync::Arc;
+
 use tidegate_store::{ObjectRow, Statement, StoreError, WriteEffect};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -10,7 +12,7 @@ use crate::backlog::{QuotaExceeded, RefillStep, ReplayBatch, TopicMessage};
 use crate::consumer::JoinError;
 use crate::losses::Loss;
 use crate::store_admission::StoreAdmission;
-use crate::subscription_state::StateTransaction;
+use crate::subscription_state::{SourceDeletion, StateTransaction};
 
 /// Everything that one request writes. It is committed atomically, except that a full topic can reject the messages
 /// while the rows are stored.
@@ -55,6 +57,8 @@ pub struct Change {
     pub link: Option<ChainLink>,
     /// What plugins have stored for the messages. It is committed only if they are.
     pub states: Option<StateTransaction>,
+    /// The sources that the statements delete. Their state is deleted too, even if a full topic rejects the messages.
+    pub deleted_sources: Option<Arc<SourceDeletion>>,
     /// Messages from history for one consumer. Boxed, because few changes have any.
     pub replayed: Option<Box<ReplayBatch>>,
     /// What a refill does to the gap of that consumer.

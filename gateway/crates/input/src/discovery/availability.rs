@@ -16,7 +16,8 @@ use tidegate_base::raw_message::RawMessage;
 use tidegate_base::reading::DiscreteValue;
 use tidegate_core::App;
 use tidegate_core::discrete::ONLINE;
-use tidegate_engine::plugin_state::{SourceState, StateChanges, StateLimits, StateTable};
+use tidegate_engine::plugin_state::{SourceState, StateChanges, StateTable};
+use tidegate_engine::state_limits::StateLimits;
 use tidegate_plugin::{AvailabilityMode, EntityAvailability, ReportedValues, StatefulOutcome, TopicBinding};
 use tidegate_server::mqtt::topics::filters_overlap;
 
@@ -77,8 +78,9 @@ impl AvailabilityTracker<'_> {
             let mut reports = serde_json::from_slice(&self.states.get_staged(changes, &key)).unwrap_or_default();
             if device.record(&mut reports, report_of, message.time_ms, may_be_outdated) {
                 let bytes = serde_json::to_vec(&reports).expect("invariant: numbers can be keys").into();
+                let state = SourceState { bytes, ..SourceState::default() };
                 let limits = Some(StateLimits::from(&self.app.config));
-                if let Err(fault) = self.states.stage(changes, key, SourceState { bytes, wake_ms: None }, limits) {
+                if let Err(fault) = self.states.stage(changes, key, state, limits) {
                     let text = format!("what an availability topic has said is not remembered: {fault}");
                     self.queue.notices.report("discovery:availability", &text, self.app.clock.now_ms());
                 }

@@ -16,13 +16,15 @@ use tidegate_core::discrete::cache::DiscreteReport;
 use tidegate_core::mixed_batch::{ObjectLimits, ParsedObject};
 use tidegate_core::reported::Arrival;
 use tidegate_engine::decoder_keys::DecoderKeysGuard;
-use tidegate_engine::plugin_state::{SourceState, StateChanges, StateKey, StateLimits, StateTable};
+use tidegate_engine::plugin_state::{SourceState, StateChanges, StateKey, StateTable};
+use tidegate_engine::state_limits::StateLimits;
 use tidegate_engine::stateful_calls::call_and_parse;
 use tidegate_engine::subscription_state::{StateScope, key_entry};
 use tidegate_plugin::{KeyWrite, MAX_DECODING_TIME, PluginFault, PluginInstance, StatefulInput, StatefulOutcome};
 use tokio::time::Instant;
 
 use super::batch::{Batch, BatchKind, BatchMessage, Disposition};
+use super::device_states::{NO_DEVICE, device_after};
 use super::devices::{CreatedDevices, DevicePlan, ParsedObjects, PlannedDevice, parse_objects};
 use super::late_results::LateMessage;
 use super::online_reports::online_reports;
@@ -310,7 +312,16 @@ impl DecodedBatch<'_> {
         let config = &decoder.app.config;
         // The state of an overtaken message is older than the source's.
         let source = (!claimed.is_overtaken()).then(|| claimed.source.clone());
-        let entries = state_entries(decoder.app, source, outcome);
+        // The state of a session says how to read the messages of all its devices.
+        let device = if outcome.state.is_empty() || decoder.queue.sessions().is_some() {
+            NO_DEVICE
+        } else {
+            let before = decoder.states.find_staged(&self.states, &(0, claimed.source.clone()));
+            device_after(before.map_or(NO_DEVICE, |state| state.device), outcome, |kind, value| {
+                self.devices.has(kind, value)
+            })
+        };
+        let entries = state_entries(decoder.app, source, device, outcome);
         let check = |usage, growth| {
             // Without users, all messages of an input have the same sender.
             if let Some(user) = &message.user
@@ -319,7 +330,8 @@ impl DecodedBatch<'_> {
             {
                 return Err(format!("the user '{user}' has used its share of the decoder's state ({setting})"));
             }
-            StateLimits::from(config).check(usage, growth).map_err(|fault| reject(&decoder.active.decoder, &fault))
+            let admitted = decoder.states.admit(StateLimits::from(config), usage, growth);
+            admitted.map_err(|fault| reject(&decoder.active.decoder, &fault))
         };
         let growth = decoder.states.stage_all(&mut self.states, entries, check)?;
         self.state_shares.add(&claimed.origin, growth);
@@ -331,9 +343,10 @@ impl DecodedBatch<'_> {
 pub(crate) fn state_entries(
     app: &App,
     source: Option<SourceId>,
+    device: u64,
     outcome: &StatefulOutcome,
 ) -> Vec<(StateKey, SourceState)> {
-    let state = source.map(|source| ((0, source), SourceState { bytes: outcome.state.clone(), wake_ms: None }));
+    let state = source.map(|source| ((0, source), SourceState { bytes: outcome.state.clone(), wake_ms: None, device }));
     let to_entry = |write: &KeyWrite| key_entry(StateScope::DECODER, write.clone(), app.topics.now_ms());
     state.into_iter().chain(outcome.key_writes.iter().map(to_entry)).collect()
 }

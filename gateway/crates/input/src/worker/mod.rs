@@ -11,6 +11,7 @@ pub(crate) mod batch;
 pub(crate) mod commit;
 pub(crate) mod decoding;
 pub(crate) mod descriptions;
+mod device_states;
 pub(crate) mod devices;
 pub(crate) mod late_results;
 mod online_reports;
@@ -29,6 +30,7 @@ use std::thread::available_parallelism;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use tidegate_core::devices::external_id::ExternalId;
 use tidegate_core::error::ApiError;
 use tidegate_core::value_preview::ValuePreview;
 use tidegate_engine::plugin_state::StateTable;
@@ -42,12 +44,13 @@ use self::batch::{Batch, BatchKind, Disposition};
 use self::commit::BatchCommitter;
 use self::decoding::{BatchDecoder, DecodedBatch};
 use self::descriptions::StoredDescriptions;
+use self::device_states::DeletedDevices;
 use self::devices::{CreatedDevices, PlannedDevice};
 use self::late_results::DeviceUpdateTimes;
 use self::repetitions::RepetitionFilter;
 use self::results::DecodedResults;
 use self::scheduler::{Scheduler, Selection};
-use self::state_reset::delete_decoder_state;
+use self::state_reset::delete_entries;
 use self::state_shares::StateShares;
 use self::uncommitted::UncommittedBatches;
 use self::unstored::UnstoredDecoder;
@@ -62,6 +65,7 @@ use super::queue::retries::{ReleasePass, RetrySchedule};
 use super::queue::rows::DELETE_HELD;
 use super::spec::ActiveInput;
 use super::status::loop_detection;
+use crate::hubs;
 use crate::reported_devices::ReportedDevices;
 
 /// The limit on a batch. Decoding ends it earlier if it takes long, but a slow commit is no reason for a small batch.
@@ -99,8 +103,8 @@ pub(super) struct InputWorker {
     retries: RetrySchedule,
     /// The automatic retry in progress, and when it continues.
     retry_pass: Option<(ReleasePass, Instant)>,
-    /// Whether the source key may have changed since the waiting messages were stored.
-    must_identify_senders: bool,
+    /// Whether the definition may have changed since the last step.
+    is_changed: bool,
     /// Earlier messages may have values that the input no longer reads.
     pub(super) first_current_seq: u64,
 }
@@ -124,8 +128,9 @@ impl InputWorker {
             caller,
         });
         let states = StateTable::load(&context.app.store, queue.id).await?;
+        let missing_devices = DeletedDevices::missing_in(&context.app, &queue.tenant, &states).await?;
         queue.update_statistics(|statistics| statistics.created_devices = created_devices);
-        Ok(Self {
+        let mut worker = Self {
             uncommitted: UncommittedBatches::new(committer.clone(), states),
             unstored: UnstoredDecoder::default(),
             catalog: CatalogUpdater::new(&committer),
@@ -139,11 +144,13 @@ impl InputWorker {
             scheduler: Scheduler::new(Duration::from_millis(config.store.max_commit_delay_ms)),
             retries: RetrySchedule::new(Duration::from_secs(config.plugins.retry_seconds)),
             retry_pass: None,
-            must_identify_senders: true,
+            is_changed: true,
             first_current_seq: 0,
             context,
             queue,
-        })
+        };
+        worker.delete_states_of(&missing_devices).await;
+        Ok(worker)
     }
 
     /// Call this after the definition has changed. Held messages are retried before any new one.
@@ -155,7 +162,7 @@ impl InputWorker {
         self.retries.on_input_changed(Instant::now());
         self.retry_pass = None;
         self.scheduler.forget_crashes();
-        self.must_identify_senders = true;
+        self.is_changed = true;
     }
 
     /// Deletes a part of the decoder's state, and returns its size. Call [`InputWorker::flush`] first.
@@ -163,7 +170,10 @@ impl InputWorker {
         let app = &self.context.app;
         let deleted =
             StateListing::of(&self.uncommitted.states, StateScope::DECODER, selection, 0, app.topics.now_ms());
-        delete_decoder_state(&app.writer, self.uncommitted.states_mut(), selection).await?;
+        delete_entries(&app.writer, self.uncommitted.states_mut(), |key, _| {
+            selection.contains(StateScope::DECODER, key)
+        })
+        .await?;
         let source_count = self.uncommitted.states.source_count();
         self.queue.update_statistics(|statistics| statistics.sources_with_state = source_count);
         if *selection == StateSelection::All {
@@ -174,6 +184,23 @@ impl InputWorker {
         self.retries.on_input_changed(Instant::now());
         self.retry_pass = None;
         Ok(deleted)
+    }
+
+    /// Deletes the state of the deleted devices that had these ids.
+    pub(super) async fn forget_devices(&mut self, ids: &[ExternalId]) {
+        self.delete_states_of(&DeletedDevices::of(ids)).await;
+    }
+
+    async fn delete_states_of(&mut self, devices: &DeletedDevices) {
+        if !devices.is_in(&self.uncommitted.states) {
+            return;
+        }
+        self.flush().await;
+        let table = self.uncommitted.states_mut();
+        // The writer has logged any error, and the next start tries again.
+        let _ = delete_entries(&self.context.app.writer, table, |key, state| devices.contains(key, state)).await;
+        hubs::record_outages(&self.queue, table);
+        self.queue.update_statistics(|statistics| statistics.sources_with_state = table.source_count());
     }
 
     /// Commits what has been decoded. If that fails, the messages are decoded again later.
@@ -196,9 +223,10 @@ impl InputWorker {
 
     /// Does the next piece of work. Returns the time of the next, or `None` if there is none until a message arrives.
     pub(super) async fn step(&mut self, active: &ActiveInput) -> Result<Option<Instant>, ApiError> {
-        if self.must_identify_senders {
+        if self.is_changed {
+            self.uncommitted.states_mut().charge_to(active.decoder.state_account());
             self.queue.identify_senders().await?;
-            self.must_identify_senders = false;
+            self.is_changed = false;
         }
         if self.queue.failed_polls.is_report_due() && active.spec.source.is_polled() {
             self.report_failed_polls(active).await?;

@@ -1,17 +1,16 @@
-//! Deletes the state of an input's decoder.
+//! Deletes entries of an input's table of states.
 
-use tidegate_engine::plugin_state::{SourceState, StateChanges, StateTable};
-use tidegate_engine::subscription_state::{StateScope, StateSelection};
+use tidegate_engine::plugin_state::{SourceState, StateChanges, StateKey, StateTable};
 use tidegate_engine::writer::{WriteError, Writer};
 
 /// No batch may be open or committing.
-pub(super) async fn delete_decoder_state(
+pub(super) async fn delete_entries(
     writer: &Writer,
     table: &mut StateTable,
-    selection: &StateSelection,
+    is_deleted: impl Fn(&StateKey, &SourceState) -> bool,
 ) -> Result<(), WriteError> {
     let mut changes = StateChanges::default();
-    for (key, _) in table.iter().filter(|(key, _)| selection.contains(StateScope::DECODER, key)) {
+    for (key, _) in table.iter_latest().filter(|(key, state)| is_deleted(key, state)) {
         table.stage(&mut changes, key.clone(), SourceState::default(), None).expect("invariant: no limits apply");
     }
     table.add_uncommitted(changes);

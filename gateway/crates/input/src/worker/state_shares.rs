@@ -6,13 +6,15 @@
 use tidegate_base::config::Config;
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_core::devices::object_shares::reserve_of;
-use tidegate_engine::plugin_state::StateUsage;
+use tidegate_engine::state_limits::StateUsage;
 
 use crate::queue::fair_share::Origin;
 
 /// A sender's share is this fraction of the free reserve. It is small because a restart resets the totals, and then
 /// gives an offender another share.
 const SHARE_DIVISOR: isize = 32;
+/// A source that has state may add this much with a message, whatever its sender has used.
+const SMALL_GROWTH_BYTES: isize = 64;
 /// With more clients than this, all their totals are forgotten.
 const MAX_COUNTED_CLIENTS: usize = 20_000;
 
@@ -48,7 +50,7 @@ impl StateShares {
         for (totals, added) in [(&mut self.by_user, &batch.by_user), (&mut self.by_client, &batch.by_client)] {
             for (sender, growth) in added {
                 if let Some(total) = totals.get_mut(sender) {
-                    *total += StateUsage { sources: -growth.sources, bytes: -growth.bytes };
+                    *total = *total - *growth;
                 }
             }
         }
@@ -64,6 +66,9 @@ impl StateShares {
         growth: StateUsage,
         config: &Config,
     ) -> Option<&'static str> {
+        if growth.entries <= 0 && growth.bytes <= SMALL_GROWTH_BYTES {
+            return None;
+        }
         let is_exhausted = |amount: fn(&StateUsage) -> isize, limit: usize| {
             let free = limit.cast_signed() - amount(&used);
             let reserve = reserve_of(limit).cast_signed();
@@ -96,7 +101,7 @@ mod tests {
     fn fill(shares: &mut StateShares, used: &mut StateUsage, user: &str, invents_clients: bool) -> isize {
         let mut config = Config::default();
         config.plugins.state_sources = 10_000;
-        let growth = StateUsage { sources: 1, bytes: 1 };
+        let growth = StateUsage { sources: 1, entries: 1, bytes: 1, key_bytes: 0 };
         let before = used.sources;
         while used.sources < 10_000 {
             let client = if invents_clients { used.sources.to_string() } else { String::new() };
@@ -121,5 +126,20 @@ mod tests {
             fill(&mut StateShares::default(), &mut used, "offender", true);
         }
         assert!(used.sources < 9_950, "{}", used.sources);
+    }
+
+    #[test]
+    fn a_known_source_may_grow_a_little_after_its_sender_has_used_its_share() {
+        let config = Config::default();
+        let origin = Origin::example("user", "client", "");
+        let used =
+            StateUsage { bytes: config.plugins.state_total_bytes.cast_signed() - 9_999, ..StateUsage::default() };
+        let mut shares = StateShares::default();
+        shares.add(&origin, used);
+        let is_refused = |(entries, bytes)| {
+            let growth = StateUsage { entries, bytes, ..StateUsage::default() };
+            shares.exhausted_setting(&StateShares::default(), &origin, used, growth, &config).is_some()
+        };
+        assert_eq!([(0, 10), (0, 1_000), (1, 10)].map(is_refused), [false, true, true]);
     }
 }

@@ -12,12 +12,14 @@ use tidegate_core::discrete::cache::DiscreteReport;
 use tidegate_core::mixed_batch::{ObjectLimits, show_unstored};
 use tidegate_core::reported::Arrival;
 use tidegate_engine::decoder_keys::DecoderKeysGuard;
-use tidegate_engine::plugin_state::{StateChanges, StateLimits, StateTable};
+use tidegate_engine::plugin_state::{StateChanges, StateTable};
+use tidegate_engine::state_limits::StateLimits;
 use tidegate_engine::stateful_calls::call_and_parse;
 use tidegate_plugin::{PluginFault, StatefulInput, StatefulOutcome};
 
 use super::commit::BatchCommitter;
 use super::decoding::{arrival_of, state_entries};
+use super::device_states::NO_DEVICE;
 use super::devices::parse_objects;
 use super::online_reports::online_reports;
 use crate::command::declarations::DeclarationRecorder;
@@ -89,8 +91,8 @@ impl UnstoredDecoder {
         for (sequence, (message, result)) in (0..).zip(messages.into_iter().zip(results)) {
             // A fault is reported if the message is ever stored.
             let Ok((outcome, Ok(parsed))) = result else { continue };
-            let entries = state_entries(app, Some(queue.source_of(&message)), &outcome);
-            let check = |usage, growth| StateLimits::from(&app.config).check(usage, growth);
+            let entries = state_entries(app, Some(queue.source_of(&message)), NO_DEVICE, &outcome);
+            let check = |usage, growth| states.admit(StateLimits::from(&app.config), usage, growth);
             if states.stage_all(&mut self.scratch_states, entries, check).is_err() {
                 continue;
             }

@@ -118,7 +118,9 @@ pub(crate) async fn prepare_changes(
         }
         throttled.extend(throttle);
     }
-    let change = Change { effect, statements, skip_full: true, ..Change::default() };
+    let deleted = cache_updates.iter().filter(|update| update.stored.is_none());
+    let deleted_sources = app.routes.source_deletion(tenant, deleted.map(|update| (&*update.id).into()));
+    let change = Change { effect, statements, deleted_sources, skip_full: true, ..Change::default() };
     Ok(PreparedChanges {
         request: PipelineRequest { notifications, change, ..PipelineRequest::default() },
         cache_updates,

@@ -193,6 +193,14 @@ fn call_script<T>(
     let host = store.data_mut();
     let stored: Option<Bytes> = takes_state.then(|| host.state.source_state(&message.source));
     let is_in_instance = stored.as_deref() == Some(STATE_IN_INSTANCE);
+    // Exceeding the limit on memory would discard the state of all sources.
+    if host.has_instance_state
+        && stored.as_ref().is_some_and(Bytes::is_empty)
+        && host.limiter.used_bytes() > host.state.max_instance_bytes
+    {
+        let text = "it stays in the script's instance, which has used most of its memory (plugins.script_memory_bytes)";
+        return Ok(Err(PluginFault::StateFull(text.into())));
+    }
     let arguments = ScriptArguments {
         api: message.api.as_str(),
         source: message.source.as_str(),

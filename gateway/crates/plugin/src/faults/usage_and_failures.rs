@@ -23,8 +23,6 @@ pub struct PluginUsage {
     pub dropped: u64,
     /// Messages that a processor counted as late.
     pub late: u64,
-    /// Sources whose state was discarded to stay within the limit on sources.
-    pub evicted_sources: u64,
     /// Whether the plugin is known to keep state in its instance, where a restart or a crash loses it.
     pub has_instance_state: bool,
     /// Counts by fault kind: messages that got a fault, and failed calls whose messages were retried.
@@ -55,7 +53,6 @@ impl PluginUsage {
         self.messages += other.messages;
         self.dropped += other.dropped;
         self.late += other.late;
-        self.evicted_sources += other.evicted_sources;
         self.has_instance_state |= other.has_instance_state;
         for (sum, faults) in self.faults.iter_mut().zip(other.faults) {
             *sum += faults;
@@ -75,7 +72,6 @@ pub(crate) struct UsageCounters {
     messages: AtomicU64,
     dropped: AtomicU64,
     late: AtomicU64,
-    evicted_sources: AtomicU64,
     has_instance_state: AtomicBool,
     faults: [AtomicU64; PluginFault::KINDS.len()],
     cpu_ns: AtomicU64,
@@ -91,10 +87,6 @@ impl UsageCounters {
 
     pub(crate) fn record_late(&self) {
         self.late.fetch_add(1, Relaxed);
-    }
-
-    pub(crate) fn record_evicted_source(&self) {
-        self.evicted_sources.fetch_add(1, Relaxed);
     }
 
     pub(crate) fn record_instance_state(&self) {
@@ -147,7 +139,6 @@ impl UsageCounters {
             messages: self.messages.load(Relaxed),
             dropped: self.dropped.load(Relaxed),
             late: self.late.load(Relaxed),
-            evicted_sources: self.evicted_sources.load(Relaxed),
             has_instance_state: self.has_instance_state(),
             faults: std::array::from_fn(|kind| self.faults[kind].load(Relaxed)),
             cpu_time: Duration::from_nanos(self.cpu_ns.load(Relaxed)),

@@ -24,6 +24,8 @@ pub(crate) struct StateAccess {
     /// The first limit that the current call has exceeded.
     pub(super) fault: Option<PluginFault>,
     pub(super) max_value_bytes: usize,
+    /// A script that keeps state in its instance gets no new sources once the instance is larger than this.
+    pub(crate) max_instance_bytes: usize,
     max_call_bytes: usize,
     call_bytes: usize,
 }
@@ -37,6 +39,7 @@ impl StateAccess {
             writes: StateWrites::default(),
             fault: None,
             max_value_bytes: limits.state_bytes,
+            max_instance_bytes: limits.memory_limit(true) / 4 * 3,
             max_call_bytes: limits.copy_bytes,
             call_bytes: 0,
         }

@@ -69,6 +69,20 @@ async fn state_that_json_cannot_hold_stays_in_the_instance() {
 }
 
 #[tokio::test]
+async fn state_in_the_instance_ends_with_a_fault_for_new_sources_and_is_never_discarded() {
+    let plugins = start(&PluginLimits { script_memory_bytes: 12 << 20, call_ms: 1_000, ..PluginLimits::default() });
+    let text =
+        "(m, _, state) => { const isKnown = 'kept' in state; state.kept ??= new ArrayBuffer(+m.type); return isKnown }";
+    let filter = script_filter(&plugins, text).await.with_store(Arc::new(MemoryStore::default()));
+    let from = |sources: std::ops::Range<u32>, bytes| sources.map(|n| from_source(&n.to_string(), bytes)).collect();
+    assert!(run_filter(&plugins, &filter, from(0..10_100, "1")).await.iter().all(|result| *result == Ok(false)));
+    let large = run_filter(&plugins, &filter, from(10_100..10_200, "200000")).await;
+    assert!(large.iter().all(|result| matches!(result, Ok(false) | Err(PluginFault::StateFull(_)))), "{large:?}");
+    assert!(large[99].as_ref().unwrap_err().to_string().contains("plugins.script_memory_bytes"));
+    assert_eq!(run_filter(&plugins, &filter, from(0..100, "1")).await, vec![Ok(true); 100]);
+}
+
+#[tokio::test]
 async fn values_that_cannot_be_stored_or_sent_are_named() {
     let plugins = start(&PluginLimits { state_bytes: 100, ..quick_limits() });
     let keys =

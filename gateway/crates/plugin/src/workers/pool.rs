@@ -79,7 +79,7 @@ impl WorkerPool {
             stateful_limit: StatefulLimit::new(limits.instances),
             services: Arc::new(HostServices { memory: MemoryBudget::new(limits), ..HostServices::default() }),
         });
-        register_at_zero(state_lost_counter, &["trap", "eviction", "sources"]);
+        register_at_zero(state_lost_counter, &["trap", "eviction"]);
         let mut threads = Vec::new();
         let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let assignable_workers = (cores - 1).max(1);

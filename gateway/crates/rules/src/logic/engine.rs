@@ -13,6 +13,7 @@ use super::firing::{Firing, Outcome};
 use super::index::{InstanceKey, RuleIndex};
 use super::input::DeletedReadings;
 use super::instance::Instance;
+use super::plugin_states::PluginStates;
 use super::reconciler::{HardwareSwap, Intervention, Reconciler};
 use super::slow_rules::WaitingSteps;
 use super::state::InstanceState;
@@ -85,6 +86,10 @@ impl RuleEngine {
 
     pub(crate) fn set_limits(&mut self, limits: Limits) {
         self.environment.limits = limits;
+    }
+
+    pub(crate) fn plugin_states(&mut self) -> &mut PluginStates {
+        &mut self.environment.usage.plugin_states
     }
 
     /// The numbers of instances and of delayed actions.
@@ -329,7 +334,7 @@ impl RuleEngine {
         let RunningRule { rule, instances, .. } = self.rules.get_mut(&key.rule)?;
         let instance = instances.get_mut(&key.instance)?;
         let environment = &mut self.environment;
-        environment.usage.subtract(&instance.state);
+        environment.usage.subtract(&key.rule, &instance.state);
         let now_ms = environment.now_ms;
         let result = change(&mut InstanceStep {
             key,
@@ -341,7 +346,7 @@ impl RuleEngine {
             due_ms: now_ms,
             queued_row: None,
         });
-        environment.usage.add(&instance.state);
+        environment.usage.add(&key.rule, &instance.state);
         let wake_ms = instance.next_timer(rule).map(|(time_ms, _)| time_ms);
         if wake_ms != instance.wake_ms {
             if let Some(old_ms) = std::mem::replace(&mut instance.wake_ms, wake_ms) {
@@ -399,7 +404,7 @@ impl RuleEngine {
         }
         instance.state.must_secure |= running.may_have_fired && instance.is_unfired(&running.rule);
         self.instance_count += running.rule.instance_weight();
-        self.environment.usage.add(&instance.state);
+        self.environment.usage.add(&key.rule, &instance.state);
         running.instances.insert(key.instance.clone(), Box::new(instance));
         self.step(key, &[], |step| {
             step.instance.align_with_clock(step.rule, &step.environment.calendar, step.now_ms);
@@ -424,7 +429,7 @@ impl RuleEngine {
         if !instance.state.first_units.is_empty() {
             running.units.saved_count = 0;
         }
-        self.environment.usage.subtract(&instance.state);
+        self.environment.usage.subtract(&key.rule, &instance.state);
         if let Some(wake_ms) = instance.wake_ms {
             self.timers.remove(&(wake_ms, running.rule.trigger.clock_time(), key.clone()));
         }

@@ -27,6 +27,7 @@ mod instance;
 mod manual_override;
 mod manual_run;
 mod plugin;
+mod plugin_states;
 mod quality;
 mod reassertion;
 mod reconciler;

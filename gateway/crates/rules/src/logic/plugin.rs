@@ -16,8 +16,6 @@ use crate::spec::{Action, Branch};
 const MIN_WAKE_DELAY_MS: i64 = 100;
 /// A timer on which the plugin fails is repeated after this time, because it may be an "off".
 const FAULT_RETRY_MS: i64 = 10_000;
-/// Limit on the plugin states of all instances, before Base64 makes them a third larger.
-const MAX_STATE_BYTES: usize = 3 << 20;
 
 impl InstanceStep<'_> {
     /// Returns the first reason to call the plugin. The step counts as done only when no timer is left that is due.
@@ -79,12 +77,8 @@ impl InstanceStep<'_> {
         }
         let state = &mut self.instance.state;
         let encoded = STANDARD_NO_PAD.encode(&decision.state);
-        if self.environment.usage.plugin_state_bytes + encoded.len() > MAX_STATE_BYTES / 3 * 4 {
-            return Err(format!(
-                "the states of all rule plugins exceed {} MiB; keep less state",
-                MAX_STATE_BYTES >> 20
-            ));
-        }
+        let admitted = self.environment.usage.plugin_states.admit(&self.rule.name, &state.plugin_state, &encoded);
+        admitted.map_err(|fault| fault.to_string())?;
         state.plugin_state = encoded;
         // Frequent readings must not push back a timer that the plugin keeps.
         if decision.wake_at_ms != state.plugin_wake_ms {

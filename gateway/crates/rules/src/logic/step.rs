@@ -6,10 +6,11 @@ use super::evaluator::Evaluated;
 use super::firing::{Cause, Effect, Firing, Outcome};
 use super::index::InstanceKey;
 use super::instance::Instance;
+use super::plugin_states::PluginStates;
 use super::reconciler::Reconciler;
 use super::state::{InstanceState, count_timers};
 use super::values::{MINUTE_MS, Row};
-use crate::spec::{ActionKind, Branch, Rule};
+use crate::spec::{ActionKind, Branch, Name, Rule};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
@@ -33,18 +34,18 @@ pub(crate) enum StoreCondition {
 #[derive(Default)]
 pub(super) struct SharedUsage {
     pub(crate) timers: usize,
-    pub(crate) plugin_state_bytes: usize,
+    pub(crate) plugin_states: PluginStates,
 }
 
 impl SharedUsage {
-    pub(super) fn add(&mut self, state: &InstanceState) {
+    pub(super) fn add(&mut self, rule: &Name, state: &InstanceState) {
         self.timers += count_timers(&state.delayed);
-        self.plugin_state_bytes += state.plugin_state.len();
+        self.plugin_states.add(rule, &state.plugin_state);
     }
 
-    pub(super) fn subtract(&mut self, state: &InstanceState) {
+    pub(super) fn subtract(&mut self, rule: &Name, state: &InstanceState) {
         self.timers -= count_timers(&state.delayed);
-        self.plugin_state_bytes -= state.plugin_state.len();
+        self.plugin_states.subtract(rule, &state.plugin_state);
     }
 }
 

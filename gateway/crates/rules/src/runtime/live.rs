@@ -11,10 +11,11 @@ use tidegate_core::App;
 use tidegate_core::devices::pair::DevicePair;
 use tidegate_core::error::ApiError;
 use tidegate_core::reported::{Arrival, ValueReport};
+use tidegate_engine::state_limits::StateLimits;
 use tidegate_engine::subscription_plugin_loader::LoadMode;
 use tidegate_engine::writer::WriteError;
 use tidegate_input::command::{CommandAction, CommandState, RuleResult, delete_statements};
-use tidegate_plugin::{DeviceValue, PluginInstance, RuleMode};
+use tidegate_plugin::{DeviceValue, MemoryOwner, PluginInstance, RuleMode, UseItem};
 use tidegate_store::{PreviousRun, Statement};
 
 use super::actions::StagedActions;
@@ -109,6 +110,7 @@ impl LiveRules {
         let offset_ms = states.clock_offset_ms().unwrap_or(current_offset_ms);
         states.set_clock_offset_ms(offset_ms);
         let mut engine = RuleEngine::new(set.calendar.clone(), limits(context, tenant));
+        engine.plugin_states().limits = StateLimits::from(&app.config);
         let start_ms = now_ms - current_offset_ms + offset_ms;
         engine.restore_desired(states.desired_values(), start_ms);
         for rule in set.active() {
@@ -180,9 +182,19 @@ impl LiveRules {
         }));
     }
 
+    fn charge_plugin_state(&mut self, rule: &Rule) {
+        let account = rule.plugin.as_ref().map(|named| {
+            let item = UseItem::Rule((*rule.name).into());
+            let owner = MemoryOwner { tenant: self.tenant.clone(), item, plugin: named.plugin.as_str().into() };
+            self.context.app.plugins.memory().state_account(owner)
+        });
+        self.engine.plugin_states().set_account(&rule.name, account);
+    }
+
     /// Loads the plugins and current values of rules of `set` that have just been inserted.
     async fn prepare(&mut self, set: &RuleSet, rules: &[&Arc<Rule>], outage: &StoreOutage) -> Result<(), ApiError> {
         for rule in rules {
+            self.charge_plugin_state(rule);
             self.prepare_plugin(rule, set.definitions[&rule.name].plugin.clone());
         }
         let app = &self.context.app;
@@ -258,6 +270,7 @@ impl LiveRules {
     pub(super) fn end_rule(&mut self, name: &Name) {
         let now_ms = self.sync_clock();
         self.firings.extend(self.engine.remove_rule(name, now_ms));
+        self.engine.plugin_states().set_account(name, None);
         self.evaluator.set_plugin(name, None);
     }
 

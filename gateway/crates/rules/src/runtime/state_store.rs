@@ -98,8 +98,7 @@ impl StateStore {
 
     /// Empty contents delete the entry.
     fn set(&mut self, key: StateKey, bytes: Bytes) {
-        let state = SourceState { bytes, wake_ms: None };
-        self.table.stage(&mut self.changes, key, state, None).expect("invariant: no limits apply");
+        self.table.stage(&mut self.changes, key, SourceState::from(bytes), None).expect("invariant: no limits apply");
     }
 
     /// Adds the statements that store the changes since the last call.

@@ -59,7 +59,7 @@ pub struct UsageCounters {
     pub dropped: u64,
     /// The number of messages that the processor counted as late.
     pub late: u64,
-    /// The number of sources whose state was discarded, because the plugin had state for too many. Absent if 0.
+    /// Always absent, because the gateway no longer discards the state of a source.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub evicted_sources: Option<u64>,
     /// Present if the plugin is known to keep state in its instance, where a restart or a crash loses it.
@@ -81,7 +81,7 @@ impl UsageCounters {
             messages: usage.messages,
             dropped: usage.dropped,
             late: usage.late,
-            evicted_sources: Some(usage.evicted_sources).filter(|count| *count > 0),
+            evicted_sources: None,
             state_in_instance: usage.has_instance_state.then_some(true),
             faults: faults.map(|(kind, count)| (kind.to_owned(), count)).collect(),
             processor_microseconds: u64::try_from(usage.cpu_time.as_micros()).unwrap_or(u64::MAX),

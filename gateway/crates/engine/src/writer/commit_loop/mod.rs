@@ -304,7 +304,7 @@ impl CommitLoop {
         states: &[&StateTransaction],
         commands: usize,
     ) -> Result<(), StoreError> {
-        let state_commit = self.state_pool.prepare(states, &mut staged.transaction);
+        let state_commit = self.state_pool.prepare(states, &staged.deleted_sources, &mut staged.transaction);
         let loss_commit = self.losses.prepare(std::mem::take(&mut staged.losses), &mut staged.transaction);
         let started = Instant::now();
         let committed = self.write_connection.commit(&staged.transaction).await;
@@ -378,6 +378,7 @@ impl CommitLoop {
                 if let Some(since) = change.defer_until.and_then(|until| until.checked_sub(DEFERRED_INTERVAL)) {
                     staged.mark_deferred(messages_before, since.into_std());
                 }
+                staged.deleted_sources.extend(change.deleted_sources.clone());
                 staged.replay_batches.extend(change.replayed.as_deref().cloned());
                 staged.refill_steps.extend(change.refill_step.as_deref().cloned());
                 if let Some(last) = change.measurements.last().filter(|_| change.is_unforwarded) {

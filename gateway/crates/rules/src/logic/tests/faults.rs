@@ -177,17 +177,31 @@ fn a_plugin_can_choose_only_the_actions_of_its_rule() {
 }
 
 #[test]
-fn plugin_states_and_delayed_texts_are_limited_in_sum() {
-    let mut site = Site::with("values.x = '*/x'; plugin.plugin = 'count'; actions.report.store = '*/count'");
+fn delayed_texts_are_limited_in_sum() {
     let long_text = format!("{{ event = '{}', after = '1m' }}", "x".repeat(600));
-    site.put(0, "text", &fields(&format!("values.x = 'a/x'; on = 'x'; then = [{long_text}]")));
+    let mut site = Site::with(&format!("values.x = 'a/x'; on = 'x'; then = [{long_text}]"));
     site.engine.set_limits(Limits { timers: 2, ..LIMITS });
-    site.evaluator.state_padding = 2 << 20;
+    site.read("a/x", &[(0, 1)]);
+    site.expect(9, &[]);
+    assert_eq!(site.faults, ["timer_limit"]);
+}
+
+#[test]
+fn a_rule_whose_plugin_state_is_full_keeps_its_devices_and_leaves_other_rules_alone() {
+    let counting = |value| format!("values.x = '*/{value}'; plugin.plugin = 'count'; actions.report.store = '*/count'");
+    let mut site = Site::with(&counting("x"));
+    site.put(0, "other", &fields(&counting("y")));
+    let mut config = tidegate_base::config::Config::default();
+    config.plugins.state_total_bytes = 4_000;
+    site.engine.plugin_states().limits = (&config).into();
+    site.evaluator.state_padding = 1_000;
     site.read("a/x", &[(0, 1)]);
     site.read("b/x", &[(1, 1)]);
-    site.expect(9, &["5 count=1"]);
-    assert_eq!(site.faults, ["timer_limit", "plugin"]);
-    assert!(site.status(9, "rule")["problem"].as_str().unwrap().contains("exceed 3 MiB"));
+    site.read("c/y", &[(2, 1)]);
+    site.read("a/x", &[(3, 1)]);
+    site.expect(9, &["5 count=2", "7 count=1"]);
+    assert_eq!(site.faults, ["plugin"]);
+    assert!(site.status(9, "rule")["problem"].as_str().unwrap().contains("4000 bytes (plugins.state_total_bytes)"));
 }
 
 #[test]
