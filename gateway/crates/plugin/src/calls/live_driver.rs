@@ -5,7 +5,7 @@
 //! thread for each call, and learns of its end through a fault.
 //!
 //! A driver chooses how often it is called, so the time limit of a call does not protect the other plugins on its
-//! thread. While it needs more than its share of the CPU, it runs on the isolation worker.
+//! thread. While it is slow, or needs more than its share of the CPU, it runs on the workers for slow uses.
 
 use std::slice;
 use std::sync::Arc;
@@ -102,7 +102,9 @@ impl LiveDriver {
             if let Err(fault) = &step {
                 host.log_fault(fault, None);
             }
-            let cpu_time = stopwatch.stop(Instant::now());
+            let now = Instant::now();
+            let cpu_time = stopwatch.stop(now);
+            instance.plugin_use().pace.record(cpu_time, 1, now);
             (live, step.inspect_err(|fault| report_fault(caller, instance, fault)), cpu_time)
         };
         let is_isolated = self.cpu_share.is_exceeded(Instant::now());

@@ -15,12 +15,12 @@ use super::input::DeletedReadings;
 use super::instance::Instance;
 use super::plugin_states::PluginStates;
 use super::reconciler::{HardwareSwap, Intervention, Reconciler};
-use super::slow_rules::WaitingSteps;
 use super::state::InstanceState;
 use super::step::{Environment, InstanceStep, Limits, SharedUsage, StoreCondition};
 use super::totals::DailyTotal;
 use super::units::UnitRecord;
 use super::values::LatestValues;
+use super::waiting_steps::WaitingSteps;
 use crate::spec::{Name, Rule, ValueRef};
 
 /// The new state of an instance. Without bytes, the stored one is to be deleted.

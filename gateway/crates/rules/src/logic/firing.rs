@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use tidegate_plugin::DeviceValue;
 
-use super::slow_rules::SlowCall;
+use super::slow_call::SlowCall;
 use crate::spec::{Action, Branch, Name, Rule, Severity, Upkeep, ValueRef, convert, is_off, name_as_text};
 
 /// The start of the type of a rule's alarms and events.

@@ -11,7 +11,7 @@ use tidegate_plugin::DeviceValue;
 use super::firing::Effect;
 use super::index::{InstanceKey, RuleIndex};
 use super::reconciler::Doubt;
-use super::slow_rules::SlowResult;
+use super::slow_call::SlowResult;
 use crate::spec::{Name, Rule, ValueRef};
 
 /// A report that may have waited longer than this says nothing about a pending command.

@@ -10,7 +10,7 @@
 //!   The last one of a backlog triggers only what is harmless when late: alarms, events and safe commands.
 //! - No limit and no downtime drops a safe command; it is postponed at most.
 //! - A rule asks for a value once. Only the reconciler sends it again.
-//! - The engine does not wait for a plugin or expression that is known to be slow (`slow_rules/`).
+//! - The engine does not wait for a plugin or expression that is known to be slow (`slow_rules.rs`).
 //! - The stored state leaves out what the next readings restore, so an ordinary reading writes nothing.
 
 mod actions;
@@ -35,6 +35,7 @@ mod removal;
 mod restoration;
 #[cfg(test)]
 mod simulation;
+mod slow_call;
 mod slow_rules;
 mod startup;
 mod state;
@@ -47,6 +48,7 @@ mod triggers;
 mod units;
 mod unknown_values;
 mod values;
+mod waiting_steps;
 
 pub(crate) use self::counted_totals::CountedTotals;
 pub(crate) use self::engine::{RuleEngine, StateChange};
@@ -59,7 +61,7 @@ pub(crate) use self::input::{
 };
 pub use self::reconciler::DesiredStatus;
 pub(crate) use self::reconciler::{Doubt, HardwareSwap};
-pub(crate) use self::slow_rules::SlowCall;
+pub(crate) use self::slow_call::SlowCall;
 pub(crate) use self::status::RuleState;
 pub use self::status::{InstanceStatus, RuleSummary, TimerStatus};
 pub(crate) use self::step::{Limits, StoreCondition};

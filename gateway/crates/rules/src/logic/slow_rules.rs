@@ -13,8 +13,6 @@
 //! - A rule that cannot keep up skips to the newest values of each instance. Those are always evaluated, but after
 //!   `maxLate`, only harmless actions follow.
 
-mod queue;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -22,49 +20,20 @@ use bytes::Bytes;
 use tidegate_base::time::duration::format_ms;
 use tidegate_plugin::{PluginFault, RuleDecision, RuleSituation, RuleTrigger};
 
-use self::queue::{Progress, RuleQueue};
-pub(super) use self::queue::{WaitingStep, WaitingSteps};
 use super::engine::RuleEngine;
 use super::evaluator::{Evaluated, Evaluator};
 use super::index::InstanceKey;
+use super::slow_call::{CallOutput, CallRequest, SlowCall, SlowResult};
 use super::state::InstanceState;
 use super::step::InstanceStep;
 use super::triggers::{Reach, Stimulus};
-use super::values::Row;
+use super::waiting_steps::{Progress, RuleQueue, WaitingStep};
 use crate::spec::{Name, Rule};
 
 /// A rule that is further behind shows a problem.
 const MAX_UNREPORTED_LAG_MS: i64 = 10_000;
 const SKIPPED_READINGS: &str = "skipped readings, because its plugin or expression is too slow for them; make that \
                                 faster, or send fewer readings";
-
-/// A call into the sandbox for which the engine does not wait.
-#[derive(Debug)]
-pub(crate) struct SlowCall {
-    pub(crate) rule: Arc<Rule>,
-    id: u64,
-    request: CallRequest,
-}
-
-#[derive(Debug)]
-enum CallRequest {
-    Expressions(Row),
-    Decision(RuleSituation),
-}
-
-/// The result of a [`SlowCall`].
-#[derive(Clone, Debug)]
-pub(crate) struct SlowResult {
-    rule: Name,
-    id: u64,
-    output: CallOutput,
-}
-
-#[derive(Clone, Debug)]
-enum CallOutput {
-    Expressions(Vec<Evaluated>),
-    Decision(Result<RuleDecision, PluginFault>),
-}
 
 impl SlowCall {
     /// Returns `None` if the sandbox has not made the call, as when it is stopping.
@@ -259,7 +228,7 @@ impl RuleEngine {
         self.waiting.retain(&rule.name, |_| false);
     }
 
-    /// Like [`WaitingSteps::retain`], for all rules.
+    /// Removes the steps of all rules for which `change` returns `false`. It may change their times and `is_outdated`.
     pub(super) fn retain_waiting(&mut self, mut change: impl FnMut(&mut WaitingStep) -> bool) {
         for rule in self.waiting.rules() {
             self.waiting.retain(&rule, &mut change);

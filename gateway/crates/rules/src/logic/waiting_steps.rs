@@ -13,11 +13,11 @@ use serde::{Deserialize, Serialize};
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_plugin::{DeviceValue, RuleTrigger};
 
-use crate::logic::evaluator::Evaluated;
-use crate::logic::firing::is_default;
-use crate::logic::index::InstanceKey;
-use crate::logic::triggers::Stimulus;
-use crate::logic::values::Row;
+use super::evaluator::Evaluated;
+use super::firing::is_default;
+use super::index::InstanceKey;
+use super::triggers::Stimulus;
+use super::values::Row;
 use crate::spec::Name;
 
 /// Limit on the steps of all rules, beyond one for each instance.
@@ -27,21 +27,21 @@ const VALUE_BYTES_PER_STEP: usize = 256;
 
 /// An evaluation of an instance, with the values that the instance had when it was due.
 #[derive(Debug, Serialize, Deserialize)]
-pub(in crate::logic) struct WaitingStep {
-    pub(in crate::logic) key: InstanceKey,
-    pub(in crate::logic) at_ms: i64,
-    pub(in crate::logic) stimulus: Stimulus,
-    pub(in crate::logic) row: Row,
+pub(super) struct WaitingStep {
+    pub(super) key: InstanceKey,
+    pub(super) at_ms: i64,
+    pub(super) stimulus: Stimulus,
+    pub(super) row: Row,
     /// `row` with the last readings in place of its unknown values, if the rule may act on those.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub(in crate::logic) last_readings: Option<Row>,
-    pub(in crate::logic) is_live: bool,
+    pub(super) last_readings: Option<Row>,
+    pub(super) is_live: bool,
     /// The number of rules whose stored values have led to this step.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub(in crate::logic) chain_length: usize,
+    pub(super) chain_length: usize,
     /// Whether its readings are too old to act on, or of unknown age.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub(in crate::logic) is_outdated: bool,
+    pub(super) is_outdated: bool,
 }
 
 impl WaitingStep {
@@ -135,7 +135,7 @@ impl RuleQueue {
 
 /// The queues of all rules that have waiting steps.
 #[derive(Default)]
-pub(in crate::logic) struct WaitingSteps {
+pub(super) struct WaitingSteps {
     queues: BTreeMap<Name, RuleQueue>,
     /// For steps and calls.
     next_number: u64,
@@ -144,7 +144,7 @@ pub(in crate::logic) struct WaitingSteps {
 }
 
 impl WaitingSteps {
-    pub(in crate::logic) fn has_rule(&self, rule: &str) -> bool {
+    pub(super) fn has_rule(&self, rule: &str) -> bool {
         self.queues.contains_key(rule)
     }
 
@@ -165,7 +165,7 @@ impl WaitingSteps {
     }
 
     /// A rule that has no call in flight.
-    pub(in crate::logic) fn next_idle_rule(&self) -> Option<Name> {
+    pub(super) fn next_idle_rule(&self) -> Option<Name> {
         self.queues.iter().find(|(_, queue)| queue.progress.call.is_none()).map(|(rule, _)| rule.clone())
     }
 
@@ -218,7 +218,7 @@ impl WaitingSteps {
     }
 
     /// Removes the steps of a rule for which `change` returns `false`. It may change their times and `is_outdated`.
-    pub(in crate::logic) fn retain(&mut self, rule: &str, mut change: impl FnMut(&mut WaitingStep) -> bool) {
+    pub(super) fn retain(&mut self, rule: &str, mut change: impl FnMut(&mut WaitingStep) -> bool) {
         let Some((rule, RuleQueue { steps, progress, .. })) = self.queues.remove_entry(rule) else { return };
         let mut queue = RuleQueue { progress, ..RuleQueue::default() };
         for (index, (number, mut step)) in steps.into_iter().enumerate() {
