@@ -139,7 +139,7 @@ impl ReplayDelivery {
                 Ok(messages) => messages,
                 Err(error) => {
                     self.sender.wait_after(app, &error).await?;
-                    self.check_receiver(app)?;
+                    self.check(app, Some(&permit))?;
                     next_step = Some(replay.step(limits(pace)));
                     continue;
                 }
@@ -175,18 +175,15 @@ impl ReplayDelivery {
         awaited: Awaited,
         permit: Option<&WorkPermit>,
     ) -> Result<(), Interruption> {
-        let check = || {
-            self.check_receiver(app)?;
-            if permit.is_some_and(WorkPermit::must_give_way) { Err(Interruption::Suspended) } else { Ok(()) }
-        };
-        self.sender.wait_for_receiver(app, awaited, check).await?;
+        self.sender.wait_for_receiver(app, awaited, || self.check(app, permit)).await?;
         let pending = self.receiver().pending_count() as u64;
         let mut state = self.state.lock();
         state.acknowledged = state.progress.results.saturating_sub(pending);
         Ok(())
     }
 
-    fn check_receiver(&self, app: &App) -> Result<(), Interruption> {
+    /// Fails if the replay has to end, or has to give its permit to another one.
+    fn check(&self, app: &App, permit: Option<&WorkPermit>) -> Result<(), Interruption> {
         if !self.receiver().exists() {
             return Err(Interruption::Ended);
         }
@@ -194,7 +191,10 @@ impl ReplayDelivery {
         if self.spec.subscriptions.iter().any(|id| app.subscription_index.get(tenant, *id).is_none()) {
             return Err(Interruption::Failed("A subscription of the replay has been deleted.".to_owned()));
         }
-        refusal(app, self.receiver()).map_or(Ok(()), |reason| Err(Interruption::Failed(reason)))
+        if let Some(reason) = refusal(app, self.receiver()) {
+            return Err(Interruption::Failed(reason));
+        }
+        if permit.is_some_and(WorkPermit::must_give_way) { Err(Interruption::Suspended) } else { Ok(()) }
     }
 
     /// Stores the end. With an `error`, the receiver does not get the rest of its batch.
