@@ -3,6 +3,7 @@
 //! A separate commit would double the flash wear of a message, and a cursor page in every commit would add a quarter.
 //! The cost is that a crash redelivers the messages that were acknowledged in the last second.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -37,7 +38,16 @@ pub(super) struct DelayedAcks {
 impl DelayedAcks {
     pub(super) fn push(&mut self, ack: AckBatch) {
         self.count += ack.ids.len();
-        self.acks.push(ack);
+        // Each batch updates the whole cursor, and many clients of a shared consumer send many small ones.
+        if let Some(last) = self.acks.last_mut()
+            && Arc::ptr_eq(&last.topic, &ack.topic)
+            && last.consumer == ack.consumer
+            && ack.status_statement.is_none()
+        {
+            last.ids.extend(ack.ids);
+        } else {
+            self.acks.push(ack);
+        }
         if self.count.max(self.acks.len()) >= BUSY_COUNT {
             self.busy_since.get_or_insert_with(Instant::now);
         }
@@ -133,6 +143,8 @@ mod tests {
                 });
                 assert_eq!(acks.should_join(100), count == joins_at, "{count} {name} messages");
             }
+            let batch_sizes = Vec::from_iter(acks.take().iter().map(|ack| ack.ids.len()));
+            assert_eq!(batch_sizes, [joins_at], "a consumer's acknowledgements are merged");
         }
         fixture.close().await;
     }
