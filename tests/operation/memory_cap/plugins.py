@@ -3,8 +3,8 @@
     python3 tests/operation/memory_cap/plugins.py target/release/tidegate small [LOAD...]
 
 It needs the same rights as `run.py`. Each load gets a new gateway, and creates subscriptions until one is refused. The
-run fails unless the refusal names a setting, each subscription that was accepted is served, and the same holds after the
-gateway has been killed and started again. The last load also fills the lookup tables and the keys.
+run fails unless the refusal names a setting, each subscription that was accepted is served, and the same holds after
+the gateway has been killed and started again. The last load also fills the lookup tables and the keys.
 """
 
 import argparse
@@ -43,7 +43,9 @@ def loads(profile):
         # Small until the first message, so all are accepted.
         "growing": Load(f"let table; export default () => (table ??= {table}).length > 0", 24),
         # The gateway cannot store a function, so only the instance holds this state.
-        "pinned": Load(f"export default (m, s, state) => {{ const t = {table}; state.f ??= () => t; return true }}", 24),
+        "pinned": Load(
+            f"export default (m, s, state) => {{ const t = {table}; state.f ??= () => t; return true }}", 24
+        ),
         "many": Load("export default (m, s, state) => (state.n = (state.n ?? 0) + 1) > 0", INSTANCES[profile] + 1),
         "everything": Load(f"const table = {table}; export default () => table.length > 0", 40, fills_state=True),
     }
@@ -76,7 +78,10 @@ def fill_state(gateway, profile):
         response, body = gateway.send(Request("PUT", f"/tidegate/v1/tables/t{number}", f"key,v\n{rows}".encode()))
         assert response.status < 300, body
     script = """import { keys } from "tidegate";
-    export default () => { for (let i = 0; i < 30; i++) keys.set(`${Math.random()}`, "x".repeat(60000)); return false }"""
+    export default () => {
+      for (let i = 0; i < 30; i++) keys.set(`${Math.random()}`, "x".repeat(60000));
+      return false;
+    }"""
     upload(gateway, "hoard", script)
     device = gateway.call("POST", "/inventory/managedObjects", {"c8y_IsDevice": {}})["id"]
     for number in range(4):

@@ -17,8 +17,8 @@
 //!
 //! Compiled code does not count. It is mapped from files, so the kernel can drop its pages and read them again.
 //!
-//! A message takes no lock here, unless it makes an instance grow or crosses a step of its state. The lock of a cache of
-//! instances comes before the budget's.
+//! A message takes no lock here, unless it makes an instance grow or crosses a step of its state. The lock of a cache
+//! of instances comes before the budget's.
 
 mod books;
 pub(crate) mod budget;

@@ -5,8 +5,6 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-use parking_lot::Mutex;
-
 use super::books::{Books, StateBytes};
 use super::budget::MemoryBudget;
 use super::ledger::Limit;
@@ -25,8 +23,7 @@ pub enum StateKind {
 /// steps, so most changes need no lock.
 pub struct StateAccount {
     budget: MemoryBudget,
-    /// Its lock comes after the budget's.
-    owner: Mutex<MemoryOwner>,
+    owner: MemoryOwner,
     bytes: Arc<StateBytes>,
     /// The guaranteed share, and the size of a step.
     share: usize,
@@ -43,7 +40,7 @@ impl MemoryBudget {
             books.states.entry(owner.clone()).or_default().push(bytes.clone());
             books.ledger.state_share()
         });
-        StateAccount { budget: self.clone(), owner: Mutex::new(owner), bytes, share, granted: AtomicUsize::new(0) }
+        StateAccount { budget: self.clone(), owner, bytes, share, granted: AtomicUsize::new(0) }
     }
 }
 
@@ -91,15 +88,6 @@ impl StateAccount {
         }
     }
 
-    /// Moves the account to another use.
-    pub fn set_owner(&self, owner: MemoryOwner) {
-        self.budget.update(|books| {
-            self.unlist(books);
-            books.states.entry(owner.clone()).or_default().push(self.bytes.clone());
-            *self.owner.lock() = owner;
-        });
-    }
-
     fn counter(&self, kind: StateKind) -> &AtomicUsize {
         match kind {
             StateKind::State => &self.bytes.state,
@@ -122,9 +110,8 @@ impl StateAccount {
         } else {
             books.largest_state().map(|(owner, bytes)| (LargestHolder::Use(owner.clone()), bytes))
         };
-        let own = self.owner.lock().clone();
         let cause = format!("its state and keys cannot grow beyond {}", MemorySize(self.bytes()));
-        let refusal = MemoryRefusal::new(&cause, limit, largest.as_ref(), &own.tenant);
+        let refusal = MemoryRefusal::new(&cause, limit, largest.as_ref(), &self.owner.tenant);
         if let Some((LargestHolder::Use(owner), bytes)) = largest {
             let shortage =
                 MemoryShortage { owner, bytes, effect: ShortageEffect::StateRefused, setting: limit.setting };
@@ -132,22 +119,17 @@ impl StateAccount {
         }
         refusal
     }
-
-    fn unlist(&self, books: &mut Books) {
-        let owner = self.owner.lock();
-        let accounts = books.states.get_mut(&owner).expect("invariant: each account is listed");
-        accounts.retain(|bytes| !Arc::ptr_eq(bytes, &self.bytes));
-        if accounts.is_empty() {
-            books.states.remove(&owner);
-        }
-    }
 }
 
 impl Drop for StateAccount {
     fn drop(&mut self) {
         self.budget.update(|books| {
             self.grant(books, 0);
-            self.unlist(books);
+            let accounts = books.states.get_mut(&self.owner).expect("invariant: each account is listed");
+            accounts.retain(|bytes| !Arc::ptr_eq(bytes, &self.bytes));
+            if accounts.is_empty() {
+                books.states.remove(&self.owner);
+            }
         });
     }
 }

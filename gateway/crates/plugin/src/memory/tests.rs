@@ -235,8 +235,8 @@ proptest! {
         let mut uses = BTreeMap::new();
         let mut tables = 0;
         for (id, step) in steps {
-            let is_pinned = id % 3 == 0;
-            let cache = &caches[usize::from(id % 2 == 0)];
+            let is_pinned = id.is_multiple_of(3);
+            let cache = &caches[usize::from(id.is_multiple_of(2))];
             match (step, uses.get(&id)) {
                 (Step::Create { bytes }, None) => {
                     let need = MemoryNeed { instance_bytes: bytes, is_pinned, has_state: true };
