@@ -43,9 +43,7 @@ def loads(profile):
         # Small until the first message, so all are accepted.
         "growing": Load(f"let table; export default () => (table ??= {table}).length > 0", 24),
         # The gateway cannot store a function, so only the instance holds this state.
-        "pinned": Load(
-            f"export default (m, s, state) => {{ const t = {table}; state.f ??= () => t; return true }}", 24
-        ),
+        "pinned": Load(f"export default (m, s, state) => !!(state.f ??= ((t) => () => t)({table}))", 24),
         "many": Load("export default (m, s, state) => (state.n = (state.n ?? 0) + 1) > 0", INSTANCES[profile] + 1),
         "everything": Load(f"const table = {table}; export default () => table.length > 0", 40, fills_state=True),
     }
@@ -159,18 +157,14 @@ def main():
     all_loads = loads(options.profile)
     failed = []
     print(f"{'load':12} {'uses':>5} {'counted':>8} {'peak':>8} {'restart':>8}")
-    with tempfile.TemporaryDirectory() as temporary:
-        directory = Path(temporary)
-        for name in options.loads or all_loads:
-            print(f"{name:12} ", end="", flush=True)
-            try:
-                try_load(options, directory, all_loads[name])
-            except (AssertionError, OSError) as error:
-                print(f"FAILED: {error!r}")
-                failed.append(name)
-            # The compiled JavaScript engine stays, which saves ten seconds for each load.
-            for file in (directory / "data").glob("*.db*"):
-                file.unlink()
+    for name in options.loads or all_loads:
+        print(f"{name:12} ", end="", flush=True)
+        try:
+            with tempfile.TemporaryDirectory() as directory:
+                try_load(options, Path(directory), all_loads[name])
+        except (AssertionError, OSError) as error:
+            print(f"FAILED: {error!r}")
+            failed.append(name)
     sys.exit(f"failed: {', '.join(failed)}" if failed else 0)
 
 
