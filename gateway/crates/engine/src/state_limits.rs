@@ -14,6 +14,8 @@ use tidegate_plugin::{PluginFault, StateAccount, StateKind};
 pub(crate) const ENTRY_OVERHEAD_BYTES: usize = 160;
 /// The state of a source counts as at least this size.
 const MIN_STATE_BYTES: usize = 64;
+/// An account takes memory from the budget in steps, and so may have this much that it does not use.
+const MAX_STEP_BYTES: isize = 32 << 10;
 
 /// How far the entries that exist may grow beyond a limit.
 fn with_headroom(limit: isize) -> isize {
@@ -227,7 +229,9 @@ impl StateCharge {
             }
         }
         let Some(refusal) = refusal else {
-            amounts.full_at = None;
+            // Growth into the rest of a step does not show that the budget has memory again.
+            let bytes = usage.bytes;
+            amounts.full_at = amounts.full_at.filter(|at| (*at..=with_headroom(*at) + MAX_STEP_BYTES).contains(&bytes));
             return Ok(());
         };
         let full_at = *amounts.full_at.get_or_insert(bytes_before);

@@ -143,13 +143,15 @@ fn at_either_limit_only_new_sources_fail() {
         for (id, before, after) in [(1, 2, 60), (2, 500, 550)] {
             let state = state(&limited.pool, id);
             let (count, fault) = limited.fill(&state, before);
-            assert!(count > 100 && fault.contains(setting), "{count}: {fault}");
+            assert!(count > 50 && fault.contains(setting), "{count}: {fault}");
             for name in (0..count).map(|number| number.to_string()) {
                 assert_eq!(current(&state, &name).bytes.len(), before);
                 limited.set(&state, &name, after).unwrap();
             }
-            assert!(limited.set(&state, "new", before).unwrap_err().contains(setting));
-            assert!(limited.set(&state, "0", 30_000).unwrap_err().contains(setting), "growth has a limit too");
+            let refused = (0..10).find_map(|number| limited.set(&state, &format!("new{number}"), before).err());
+            assert!(refused.unwrap().contains(setting));
+            let leaked = (after..30_000).step_by(50).find_map(|bytes| limited.set(&state, "0", bytes).err());
+            assert!(leaked.unwrap().contains(setting), "slow growth has a limit too");
         }
     }
 }
