@@ -254,6 +254,31 @@ async fn the_leftovers_of_a_failed_revision_excuse_nothing_and_keep_their_messag
 }
 
 #[tokio::test]
+async fn an_old_fault_of_a_plugin_does_not_excuse_a_revision_with_bad_settings() {
+    let centre = Gateway::start().await;
+    let mut north = Site::managed(&centre, "north", Gateway::builder()).await;
+    let endpoint = MockEndpoint::start().await;
+    let script = "export default function filter({ values }, { limit }) { \
+                  if (values.Count > limit) throw new Error('too high'); return true; }";
+    fs::write(centre.path("picky.js"), script).unwrap();
+    let source = |limit: u32| {
+        let hook = format!("[plugins.picky]\nfile = 'picky.js'\n[outputs.hook]\nuri = '{}'", endpoint.url("/"));
+        format!("{SITE_FILE}{hook}\nonFault = 'pass'\nfilters = [{{ plugin = 'picky', settings = {{ limit = {limit} }} }}]")
+    };
+    cli(&centre, &create(&centre, &source(100), "--trial 0 --wait")).await;
+    north.publish(json!({"Count": 101})).await;
+    let plugin = "/tidegate/v1/plugins/picky/versions/1";
+    wait_for_json(&north.gateway, plugin, "/usage/faults", &json!({"refused": 1})).await;
+    cli(&centre, &create(&centre, &source(0), "--trial 10m")).await;
+    wait_for_site(&centre, "north", json!({"state": "trial"})).await;
+    eventually("the trial fails", async || {
+        north.publish(json!({"Count": 1})).await;
+        (centre.get(ROLLOUT).await.json()["sites"]["north"]["state"] == "failed").then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_revision_that_does_not_fit_changes_nothing_and_the_centre_shows_the_line() {
     let centre = Gateway::start().await;
     let north = Site::managed(&centre, "north", Gateway::builder()).await;

@@ -8,6 +8,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::writer::Writer;
 
+/// One release can end the quarantines of thousands of uses.
+const MAX_CHANGES_PER_COMMIT: usize = 1000;
+
 /// Restores the stored quarantines.
 ///
 /// # Errors
@@ -30,8 +33,9 @@ pub async fn load(readers: &SqlitePool, plugins: &Plugins) -> Result<(), sqlx::E
 /// Stores each change of a quarantine, until the gateway stops.
 pub async fn persist_changes(plugins: Plugins, writer: Writer, stopping: CancellationToken) {
     let Some(mut changes) = plugins.quarantine().take_changes() else { return };
-    while let Some(Some(change)) = stopping.run_until_cancelled(changes.recv()).await {
-        if let Err(error) = writer.commit_bookkeeping(vec![change_statement(change)]).await {
+    let mut batch = Vec::new();
+    while let Some(1..) = stopping.run_until_cancelled(changes.recv_many(&mut batch, MAX_CHANGES_PER_COMMIT)).await {
+        if let Err(error) = writer.commit_bookkeeping(batch.drain(..).map(change_statement).collect()).await {
             tracing::warn!(%error, "cannot store a change of a plugin's quarantine; it will be lost on restart");
         }
     }

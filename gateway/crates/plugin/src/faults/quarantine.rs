@@ -55,10 +55,10 @@ impl Quarantine {
         let mut is_lifted = false;
         for plugin_use in self.uses_of(tenant, plugin) {
             plugin_use.forget_failures();
-            if self.uses.set_quarantine(&plugin_use, None) {
-                tracing::info!(%plugin, %tenant, item = ?plugin_use.item(), "plugin released from quarantine");
-                is_lifted = true;
-            }
+            is_lifted |= self.uses.set_quarantine(&plugin_use, None);
+        }
+        if is_lifted {
+            tracing::info!(%plugin, %tenant, "plugin released from quarantine");
         }
         is_lifted
     }
