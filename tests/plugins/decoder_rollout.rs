@@ -377,11 +377,14 @@ async fn lifting_a_quarantine_decodes_the_held_messages() {
     create_input(&gateway, "in", &input("in/+", "count")).await;
     create_input(&gateway, "other", &input("other/+", "count")).await;
     let mut client = connect(&gateway, "sender").await;
-    for name in ["in", "other"] {
-        publish(&mut client, &format!("{name}/a"), "loop").await;
-        wait_for_status(&gateway, name, &json!({"heldMessages": 1})).await;
-        gateway.delete(&format!("{INPUTS}/{name}/held?all=true")).await.expect(200);
+    for topic in ["in/a", "in/b"] {
+        publish(&mut client, topic, "loop").await;
+        wait_for_status(&gateway, "in", &json!({"heldMessages": 1})).await;
+        gateway.delete(&format!("{INPUTS}/in/held?all=true")).await.expect(200);
     }
+    // A success in another input neither is withheld nor ends the quarantine.
+    publish(&mut client, "other/c", "1").await;
+    wait_for_status(&gateway, "other", &json!({"decoded": 1})).await;
     publish(&mut client, "in/a", "1").await;
     publish(&mut client, "in/a", "2").await;
     wait_for_status(&gateway, "in", &json!({"heldMessages": 2})).await;

@@ -129,10 +129,14 @@ async fn an_omitted_on_fault_keeps_its_value_and_export_writes_it() {
 
 #[tokio::test]
 async fn messages_wait_for_a_quarantined_decoder_and_then_flow_by_themselves() {
+    tokio::join!(outlast_a_quarantine("set-aside"), outlast_a_quarantine("drop"));
+}
+
+async fn outlast_a_quarantine(on_fault: &str) {
     let config = "[plugins]\nquarantine_faults = 2\nquarantine_seconds = 3\nretry_seconds = 1";
     let gateway = Gateway::with_config(config).await;
     upload_script(&gateway, "fragile", FRAGILE).await.expect(201);
-    create_input(&gateway, "rooms", &input("rooms/+", "fragile")).await;
+    create_input(&gateway, "rooms", &with_fields(input("rooms/+", "fragile"), &json!({"onFault": on_fault}))).await;
     let mut client = connect(&gateway, "sensors").await;
     while gateway.metric("tidegate_plugin_quarantined").await == 0.0 {
         publish(&mut client, "rooms/a", "loop").await;

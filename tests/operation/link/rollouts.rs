@@ -263,7 +263,9 @@ async fn an_old_fault_of_a_plugin_does_not_excuse_a_revision_with_bad_settings()
     fs::write(centre.path("picky.js"), script).unwrap();
     let source = |limit: u32| {
         let hook = format!("[plugins.picky]\nfile = 'picky.js'\n[outputs.hook]\nuri = '{}'", endpoint.url("/"));
-        format!("{SITE_FILE}{hook}\nonFault = 'pass'\nfilters = [{{ plugin = 'picky', settings = {{ limit = {limit} }} }}]")
+        format!(
+            "{SITE_FILE}{hook}\nonFault = 'pass'\nfilters = [{{ plugin = 'picky', settings = {{ limit = {limit} }} }}]"
+        )
     };
     cli(&centre, &create(&centre, &source(100), "--trial 0 --wait")).await;
     north.publish(json!({"Count": 101})).await;

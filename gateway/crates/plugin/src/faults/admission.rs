@@ -33,7 +33,8 @@ pub(crate) fn admit<M: CallInput>(limits: &PluginLimits, instance: &PluginInstan
     if let Some(fault) = instance.plugin().load_fault() {
         return Admission::Fail(messages.len(), fault.clone());
     }
-    if instance.0.is_replay {
+    // A rule cannot wait for the end of a restriction, because its next reading may call for a safe state.
+    if instance.0.is_replay || instance.plugin().world() == World::Rule {
         return Admission::Call(messages.len());
     }
     let policy = failure_policy(instance);

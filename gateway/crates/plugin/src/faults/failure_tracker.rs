@@ -5,9 +5,9 @@
 //! crashed. It is quarantined only if it works for no source. Even then it is tried on other sources, and one success
 //! ends the quarantine.
 //!
-//! A rule, and a subscription whose later messages do not wait behind a failed one, must get past the bad messages to
-//! the good ones. The errors that their plugins return never count, and a restricted plugin is still called for them
-//! until crashes have used up a share of the time.
+//! A subscription whose later messages do not wait behind a failed one must get past the bad messages to the good ones.
+//! The errors that its plugins return never count, and a restricted plugin is still called for it until crashes have
+//! used up a share of the time. A rule's plugin is always called, so its quarantine only reports the failures.
 //!
 //! The errors that a decoder returns never count, and its input limits the time that crashes take
 //! (`tidegate_input::worker::scheduler`). The built-in decoders bound their work, so that a hostile payload gives an
