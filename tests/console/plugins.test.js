@@ -59,6 +59,9 @@ test("plugins", async (t) => {
     });
     await visit(page, "#/plugins");
     await page.getByRole("row", { name: "hot-one filter 1 queue Quarantined" }).waitFor();
+    const use = page.getByRole("row", { name: "Subscription cloud Quarantined hot-one" });
+    assert.equal(await use.locator(".meter.bad rect").getAttribute("width"), "100%", "it has all the faults");
+    await Promise.all([page.waitForResponse(/sortBy=memory/), page.getByLabel("Rank by").selectOption("memory")]);
     await checkPage(page, "plugins");
     await page.getByRole("link", { name: "hot-one" }).click();
     await page.getByRole("link", { name: "cloud" }).waitFor();

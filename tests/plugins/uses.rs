@@ -103,3 +103,32 @@ async fn a_loop_in_a_shared_call_is_blamed_only_on_the_use_of_its_message() {
     let expected = format!("in subscription {looping} (Loops) has exceeded its time limit");
     assert!(matches!(&problems[..], [line] if line.contains(&expected)), "{problems:?}");
 }
+
+#[tokio::test]
+async fn uses_are_ranked_by_their_cost() {
+    let (gateway, pump) = start().await;
+    let mut subscription = measurement_subscription("Changes", &pump);
+    let deadband = json!({"plugin": "deadband", "settings": {"value": "c8y_Reading.R", "band": 1}});
+    subscription["tidegate"] = json!({"filters": [deadband]});
+    gateway.subscribe(&subscription).await;
+    let mut changes = gateway.consumer("Changes", "reader").await;
+    let (looping, mut consumer) = subscribe(&gateway, "Loops", &pump, json!({}), "drop").await;
+    post(&gateway, [(&pump, 13), (&pump, 1)]).await;
+    assert_receives(&mut changes, [13, 1]).await;
+    assert_receives(&mut consumer, [1]).await;
+
+    let ranking = gateway.get("/tidegate/v1/plugin-uses").await.expect(200).json();
+    let first = &ranking["uses"][0];
+    assert_eq!(first["usedBy"], json!({"kind": "subscription", "id": looping, "name": "Loops"}), "{ranking}");
+    assert_eq!((&ranking["count"], &first["messages"], &first["cost"]["faults"]), (&json!(2), &json!(2), &json!(1)));
+    assert!(first["cost"]["processorMicroseconds"].as_u64() > Some(10_000), "{ranking}");
+    assert!(first["cost"]["memoryBytes"].as_u64() > Some(0), "{ranking}");
+    let by_state = gateway.get("/tidegate/v1/plugin-uses?sortBy=state").await.expect(200).json();
+    assert_eq!(by_state["uses"][0]["plugin"], "deadband", "{by_state}");
+    gateway.get("/tidegate/v1/plugin-uses?sortBy=name").await.expect_error(422, "must be cost, cpu");
+
+    let (succeeded, out, error) = gateway.run(&["plugin", "list"], "");
+    assert!(succeeded, "{error}");
+    let ranks: Vec<_> = out.lines().skip_while(|line| !line.starts_with("RANK")).skip(1).collect();
+    assert!(matches!(ranks[..], [first, second] if first.contains("(Loops)") && second.contains("(Changes)")), "{out}");
+}

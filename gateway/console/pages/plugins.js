@@ -15,6 +15,7 @@ import { pageOf, pagedTable } from "../lib/table.js";
 import {
   badge, button, card, download, emptyState, linkButton, notice, pageHeader, row, stat, timeAgo, toast,
 } from "../lib/ui.js";
+import { rankingCard } from "./plugins/ranking.js";
 import { openUpload } from "./plugins/upload.js";
 
 /** @import { Page } from "../lib/page.js" */
@@ -61,7 +62,7 @@ function usedBy(versions) {
 
 /** @param {Page} page */
 async function renderList(page) {
-  const plugins = await getAll(PLUGINS, page.signal);
+  const [plugins, ranking] = await Promise.all([getAll(PLUGINS, page.signal), rankingCard(page.signal)]);
   const upload = () =>
     canEdit() && button("Upload a plugin", () => openUpload(page), { kind: "primary", icon: "upload" });
   const lists = [false, true].map((builtIn) => pagedTable({
@@ -80,7 +81,7 @@ async function renderList(page) {
   await Promise.all(lists.map((list) => list.refresh()));
   const description = "Plugins decode, filter, transform and aggregate messages, and decide for rules, in a sandbox.";
   fill(page.root, pageHeader("Plugins", { description, actions: upload() }),
-    card({ title: "Your plugins" }, lists[0].element), card({ title: "Built in" }, lists[1].element));
+    card({ title: "Your plugins" }, lists[0].element), ranking, card({ title: "Built in" }, lists[1].element));
 }
 
 /**
@@ -180,7 +181,7 @@ async function renderDetail(page, name) {
     }
     return notice("bad", h("div", { class: "stack" },
       h("p", null, h("strong", null, `${subject} is in quarantine. `),
-        "It failed too often, so the gateway no longer calls it: ", isolate(quarantine.reason)),
+        "It failed too often in at least one item, whose messages now wait: ", isolate(quarantine.reason)),
       canEdit() && h("div", null, button("Lift the quarantine", () => release(version), { small: true }))));
   };
   const total = (/** @type {string} */ field) => sum(versions, ({ usage }) => usage?.[field]);

@@ -263,6 +263,7 @@ const TABLE: &[(&str, &str, Access)] = &[
     ("PUT", "/tidegate/v1/pins", Roles("INVENTORY_ADMIN")),
     ("GET", "/tidegate/v1/pins/charts", Roles("INVENTORY_READ")),
     ("PUT DELETE", "/tidegate/v1/pins/charts/{name}", Roles("INVENTORY_ADMIN")),
+    ("GET", "/tidegate/v1/plugin-uses", PLUGIN_READERS),
     ("GET", "/tidegate/v1/plugins", PLUGIN_READERS),
     ("POST", "/tidegate/v1/plugins", Roles("TIDEGATE_PLUGIN_ADMIN")),
     ("GET", "/tidegate/v1/plugins/{name}", PLUGIN_READERS),

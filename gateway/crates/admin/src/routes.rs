@@ -131,6 +131,7 @@ fn tidegate_routes() -> impl Iterator<Item = AdminRoute> {
         api::plugins::state::routes(),
         api::plugins::trial::routes(),
         api::plugins::usage::routes(),
+        api::plugins::ranking::routes(),
         api::rules::firings::routes(),
         api::rules::handlers::routes(),
         api::rules::runs::routes(),

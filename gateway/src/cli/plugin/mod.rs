@@ -17,6 +17,7 @@ mod logs;
 mod new_project;
 mod offline;
 mod plain_values;
+mod ranking;
 mod raw_samples;
 mod replay;
 pub(super) mod rollout;
@@ -35,6 +36,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use tidegate_admin::api::plugins::PLUGINS_PATH;
 use tidegate_admin::api::plugins::plugin_json::{PluginQuarantine, PluginSummary, VersionSummary};
+use tidegate_admin::api::plugins::ranking::PLUGIN_USES_PATH;
 use tidegate_plugin::World;
 
 use self::compile::CompileArgs;
@@ -45,8 +47,8 @@ use self::offline::{PluginCheckArgs, TryArgs};
 use self::rollout::RolloutCommand;
 use self::state::StateArgs;
 use self::test_run::TestArgs;
-use super::client::{ClientArgs, GatewayClient, decode};
-use super::terminal::{eprint, optional_cell, print, print_pages, print_response, table};
+use super::client::{ClientArgs, GatewayClient, decode, decode_all};
+use super::terminal::{eprint, optional_cell, print, print_response, table};
 use crate::cli::plugin::arguments::{LATEST, field_lines, parse_raw_json, parse_version, plugin_path};
 
 /// `tidegate plugin`
@@ -63,7 +65,7 @@ pub(crate) struct PluginArgs {
 
 #[derive(Subcommand, Debug)]
 enum PluginCommand {
-    /// List plugins and their versions, including the built-in ones
+    /// List plugins and their versions, including the built-in ones, and rank their uses by cost
     List,
     /// Show a plugin and its versions, or one version
     Show {
@@ -178,8 +180,13 @@ pub(crate) async fn run(args: PluginArgs) -> anyhow::Result<()> {
     match command {
         PluginCommand::New(args) => new_project::run(&args),
         PluginCommand::List => {
-            let plugins = client()?.get_all_pages(PLUGINS_PATH, "plugins").await?;
-            print_pages(json, "plugins", plugins, plugin_table, "there are no plugins")
+            let client = client()?;
+            let plugins = client.get_all_pages(PLUGINS_PATH, "plugins").await?;
+            let mut ranking = client.get(PLUGIN_USES_PATH).await?;
+            if json {
+                return print(&[serde_json::json!({"plugins": plugins, "uses": ranking["uses"].take()})]);
+            }
+            print(&[plugin_table(&decode_all(&plugins)?), ranking::ranking_lines(&decode(&ranking)?)].concat())
         }
         PluginCommand::Show { name, version: None } => {
             let plugin = client()?.get(&plugin_path(&name, None)).await?;
@@ -332,7 +339,6 @@ mod tests {
     use tidegate_engine::plugin_registry::PluginLanguage;
 
     use super::*;
-    use crate::cli::client::decode_all;
 
     #[test]
     fn built_in_plugins_are_listed_without_a_version() {

@@ -47,6 +47,14 @@ pub struct LastFault {
 }
 
 impl PluginUsage {
+    /// The faults of calls, without the messages for which the plugin was not called.
+    #[must_use]
+    pub fn own_faults(&self) -> u64 {
+        let by_kind = PluginFault::KINDS.into_iter().zip(self.faults);
+        let is_from_call = |kind: &str| !matches!(kind, "stopped" | "quarantined" | "unavailable" | "loading");
+        by_kind.filter(|(kind, _)| is_from_call(kind)).map(|(_, count)| count).sum()
+    }
+
     pub(crate) fn add(&mut self, other: &Self) {
         self.calls += other.calls;
         self.instances += other.instances;

@@ -12,6 +12,7 @@ pub mod input_explain;
 pub mod logs;
 pub mod plugin_json;
 pub mod plugin_use;
+pub mod ranking;
 mod rollback;
 pub mod sample_runner;
 pub mod sample_validation;
