@@ -114,6 +114,10 @@ impl Evaluation {
             }
             Err(fault) if is_alone => {
                 first.pace().mark_slow(Instant::now());
+                if let Some(counters) = first.counters() {
+                    counters.record_messages(1, 0);
+                    counters.record_cpu_time(stopwatch.elapsed());
+                }
                 first.suspend(&fault, limits);
                 self.fail_group(&fault);
             }
@@ -148,7 +152,12 @@ impl Evaluation {
     }
 
     fn finish_row(&mut self, result: Result<DeviceValue, PluginFault>) {
-        let positions = &self.groups[self.group].positions;
+        let RowGroup { expression, positions, .. } = &self.groups[self.group];
+        if let Err(fault) = &result
+            && let Some(counters) = expression.counters().filter(|_| fault.is_from_call())
+        {
+            counters.record_fault(fault, 1);
+        }
         self.results[positions[self.row]] = result;
         self.suspect_rows = self.suspect_rows.saturating_sub(1);
         self.row += 1;
@@ -169,6 +178,12 @@ fn record_cost(selection: &Selection<'_>, stopwatch: CpuStopwatch, timeout: Dura
     let cpu_time = stopwatch.stop(now);
     let rows = row_count(selection);
     let row_time = cpu_time / rows as u32;
+    for (group, rows) in selection {
+        if let Some(counters) = group.expression.counters() {
+            counters.record_messages(rows.len(), 0);
+            counters.record_cpu_time(row_time * rows.len() as u32);
+        }
+    }
     if let [(RowGroup { expression, .. }, _)] = selection[..] {
         expression.pace().record(cpu_time, rows, now);
         let is_slow_row = row_time > timeout / SLOW_ROWS_PER_CALL;

@@ -1,12 +1,14 @@
 //! An expression, and what its earlier evaluations have shown.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use crate::faults::usage_and_failures::UsageCounters;
+use crate::uses::registry::UseLease;
 use crate::workers::pace::Pace;
 use crate::{PluginFault, PluginLimits};
 
@@ -24,6 +26,8 @@ struct ExpressionInner {
     /// How many of the next rows must not share a call.
     solo_rows: AtomicU32,
     pace: Pace,
+    /// See [`crate::Plugins::register_expressions`].
+    rule_use: OnceLock<Arc<UseLease>>,
     suspension: Mutex<Option<Suspension>>,
 }
 
@@ -45,6 +49,7 @@ impl Expression {
             parameter_count: names.len(),
             solo_rows: AtomicU32::new(0),
             pace: Pace::default(),
+            rule_use: OnceLock::new(),
             suspension: Mutex::default(),
         }))
     }
@@ -59,6 +64,15 @@ impl Expression {
     #[must_use]
     pub fn is_slow(&self) -> bool {
         self.0.pace.is_slow() && self.suspension_cause().is_none()
+    }
+
+    /// The counters of its rule's use, if it has been registered.
+    pub(super) fn counters(&self) -> Option<&UsageCounters> {
+        self.0.rule_use.get().map(|lease| &lease.plugin_use.counters)
+    }
+
+    pub(super) fn set_use(&self, lease: &Arc<UseLease>) {
+        self.0.rule_use.get_or_init(|| Arc::clone(lease));
     }
 
     pub(super) fn pace(&self) -> &Pace {

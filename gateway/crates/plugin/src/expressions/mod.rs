@@ -20,12 +20,33 @@ pub use self::batch::ExpressionBatch;
 use self::evaluation::Evaluation;
 pub use self::expression::Expression;
 use super::workers::thread::{JobKind, Worker};
-use super::{DeviceValue, PluginError, PluginFault, PluginInstance, Plugins, RuleMode};
+use super::{DeviceValue, PluginError, PluginFault, PluginId, PluginInstance, Plugins, RuleMode, UseItem, UseKey};
 
 /// The runner ignores its settings. These only give the slow expressions an instance of their own.
 const SLOW_INSTANCE_SETTINGS: &str = "slow";
 
+/// The plugin that the use of a rule's expressions names. No upload can have this name.
+const EXPRESSIONS_NAME: &str = "(expressions)";
+
 impl Plugins {
+    /// Makes a rule's expressions one use, which counts their CPU time and faults for as long as they exist. Later
+    /// calls for the same expressions cost almost nothing.
+    pub fn register_expressions<'a>(
+        &self,
+        tenant: &Tenant,
+        rule: &str,
+        expressions: impl Iterator<Item = &'a Expression>,
+    ) {
+        let mut lease = None;
+        for expression in expressions.filter(|expression| expression.counters().is_none()) {
+            expression.set_use(lease.get_or_insert_with(|| {
+                let plugin = PluginId::built_in(EXPRESSIONS_NAME);
+                let key = UseKey { tenant: tenant.clone(), item: UseItem::Rule(rule.into()), plugin, fingerprint: 0 };
+                self.quarantine().uses.lease(key)
+            }));
+        }
+    }
+
     /// Checks the syntax and the names of each expression without running it. An error is meant for the rule's author,
     /// and ends with the position if that is known.
     pub async fn check_expressions(&self, tenant: &Tenant, expressions: &[Expression]) -> Vec<Result<(), String>> {

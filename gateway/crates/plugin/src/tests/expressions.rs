@@ -112,3 +112,23 @@ async fn a_check_finds_mistakes_without_running_anything() {
     assert!(results[1].as_ref().is_err_and(|text| text.contains("column 9")), "{results:?}");
     assert!(results[2].as_ref().is_err_and(|text| text.contains("level") && text.contains("column 5")), "{results:?}");
 }
+
+#[tokio::test]
+async fn each_rule_has_the_cost_and_the_faults_of_its_expressions() {
+    let plugins = start(&PluginLimits::default());
+    let tenant = "t1".into();
+    let rules = [("bad", Expression::new("t.a.b", &["t"])), ("good", Expression::new("t > 1", &["t"]))];
+    let mut batch = ExpressionBatch::default();
+    for (name, expression) in rules.iter().chain(&rules) {
+        plugins.register_expressions(&tenant, name, [expression].into_iter());
+        batch.push(expression, [&DeviceValue::Number(2.0)]);
+    }
+    plugins.evaluate_expressions(&tenant, RuleMode::Live, batch).await;
+    let mut uses = plugins.uses(Some(&tenant));
+    uses.sort_by_key(|rule_use| rule_use.item().clone());
+    let usages: Vec<_> = uses.iter().map(|rule_use| rule_use.usage()).collect();
+    assert_eq!(usages.iter().map(|usage| (usage.messages, usage.own_faults())).collect::<Vec<_>>(), [(2, 2), (2, 0)]);
+    assert!(usages.iter().all(|usage| !usage.cpu_time.is_zero()));
+    drop(rules);
+    assert!(plugins.uses(Some(&tenant)).is_empty());
+}

@@ -74,6 +74,8 @@ async fn no_instance_carries_data_to_another_audience() {
         let filter = use_of(&plugins, plugin, "{}", item.clone()).await;
         assert_eq!(run_filter(&plugins, &filter, messages(2)).await, [Ok(true), Ok(false)], "{item:?}");
     }
+    let with_secret = async |id: u64| use_of(&plugins, &hidden, r#"{"password":"swordfish"}"#, id.into()).await;
+    assert_ne!(with_secret(7).await, with_secret(8).await);
 }
 
 #[tokio::test]

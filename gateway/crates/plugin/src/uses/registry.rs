@@ -1,6 +1,7 @@
 //! The uses that exist. A use ends with the last handle that was configured for it, and its quarantine with it.
 
 use std::collections::HashMap;
+use std::fmt;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
@@ -71,6 +72,12 @@ impl UseRegistry {
             // The receiver is dropped when the gateway begins to stop, so that stopping ends no stored quarantine.
             let _ = self.changes.send((key.clone(), entry));
         }
+    }
+}
+
+impl fmt::Debug for UseLease {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.plugin_use.key().fmt(f)
     }
 }
 

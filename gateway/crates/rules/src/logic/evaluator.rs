@@ -73,6 +73,10 @@ impl Evaluator for SandboxEvaluator {
     async fn evaluate(&mut self, rows: &[(Arc<Rule>, Row)]) -> Vec<Evaluated> {
         let mut batch = ExpressionBatch::default();
         for (rule, row) in rows {
+            if self.mode == RuleMode::Live {
+                let expressions = rule.expressions().iter().map(|(_, expression)| expression);
+                self.plugins.register_expressions(&self.tenant, &rule.name, expressions);
+            }
             for (_, expression) in rule.expressions() {
                 batch.push(expression, row.iter().flatten());
             }
