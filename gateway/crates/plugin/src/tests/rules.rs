@@ -75,7 +75,7 @@ async fn decisions_are_limited_and_errors_cause_no_quarantine() {
 
 #[tokio::test]
 async fn a_rule_is_still_called_after_timeouts_which_do_not_count_in_trials() {
-    let plugins = start(&PluginLimits { quarantine_faults: 2, quarantine_seconds: 1, ..PluginLimits::default() });
+    let plugins = start(&PluginLimits { quarantine_faults: 1, quarantine_seconds: 1, ..PluginLimits::default() });
     let instance = evaluating_rule(&plugins).await;
     let fault_of = async |mode, rule, code| {
         plugins.decide(&instance, mode, with_code(rule, code)).await.err().map(|fault| fault.kind())
@@ -85,7 +85,6 @@ async fn a_rule_is_still_called_after_timeouts_which_do_not_count_in_trials() {
     }
     assert_eq!(instance.plugin_use().usage().last_fault, None);
     assert_eq!(fault_of(RuleMode::Live, "rule", "[]").await, None);
-    // A failed call is repeated on a new instance, so this counts twice.
     assert_eq!(fault_of(RuleMode::Live, "rule", "for (;;);").await, Some("deadline"));
     assert!(instance.plugin_use().quarantine().is_some());
     // These use up the share of the time that a subscription's plugin would get.
