@@ -14,6 +14,8 @@ use parking_lot::Mutex;
 const ALLOWANCE_PER_MESSAGE: Duration = Duration::from_micros(250);
 /// A call also gets the time since the previous one, up to this limit.
 const MAX_ALLOWANCE_AFTER_BREAK: Duration = Duration::from_millis(5);
+/// On a busy machine, a call can last this multiple of its CPU time. That waiting must not count as a break.
+const BUSY_MACHINE_SLOWDOWN: u32 = 4;
 /// A use with more debt is slow.
 const SLOW_DEBT: Duration = Duration::from_millis(15);
 const MAX_DEBT: Duration = Duration::from_millis(100);
@@ -48,8 +50,9 @@ impl Pace {
     /// Records a call that has ended at `now`. Only a call can end the slowness, because a break proves nothing.
     pub(crate) fn record(&self, cpu_time: Duration, messages: usize, now: Instant) {
         let mut state = self.state.lock();
+        let call_time = cpu_time * BUSY_MACHINE_SLOWDOWN;
         let idle =
-            state.last_call_end.replace(now).map(|end| now.saturating_duration_since(end).saturating_sub(cpu_time));
+            state.last_call_end.replace(now).map(|end| now.saturating_duration_since(end).saturating_sub(call_time));
         let allowance = allowance_for(messages) + idle.unwrap_or(Duration::MAX).min(MAX_ALLOWANCE_AFTER_BREAK);
         state.debt = (state.debt + cpu_time).saturating_sub(allowance).min(MAX_DEBT);
         if state.debt > SLOW_DEBT && cpu_time > allowance {
@@ -102,6 +105,7 @@ mod tests {
         assert_eq!(Calls::new().slow_after(13_000, 0), Some(2));
         assert_eq!(Calls::new().slow_after(13_000, 1_000_000), Some(2));
         assert_eq!(Calls::new().slow_after(1_000, 0), Some(26));
+        assert_eq!(Calls::new().slow_after(4_000, 9_000), Some(6), "calls that wait for the CPU");
     }
 
     #[test]
