@@ -140,6 +140,10 @@ async fn start_with_backlog() -> (Gateway, String) {
 /// Starts the gateway, and expects the backlog and then a new message with a much higher id.
 async fn assert_delivers(gateway: &mut Gateway, device: &str) {
     gateway.start_process().await;
+    assert_running_gateway_delivers(gateway, device).await;
+}
+
+async fn assert_running_gateway_delivers(gateway: &Gateway, device: &str) {
     let new = gateway.measure(device, "t", MESSAGES).await;
     assert!(new["id"].as_str().unwrap().parse::<u64>().unwrap() > 1_000_000_000, "{new}");
     let frames = gateway.consumer("Sub1", "subA").await.take(MESSAGES as usize + 1).await;
@@ -253,7 +257,10 @@ async fn damage_to_pages_without_rows_loses_nothing() {
         fixture.assert_saved(&["stream", "stream_record", "ngsi_entity", "ngsi_subscription"], &[]);
     }
     assert!(file_names(&fixture.gateway).contains("damaged-5.db"), "an earlier damaged file was overwritten");
-    assert_delivers(&mut fixture.gateway, &fixture.device).await;
+    fixture.gateway.start_process().await;
+    // Users whose pages are uncertain are not recovered, because they may have been deleted.
+    fixture.gateway.replace_generated_password().await;
+    assert_running_gateway_delivers(&fixture.gateway, &fixture.device).await;
 }
 
 #[tokio::test]

@@ -16,6 +16,7 @@ use tidegate_backup::Recipient;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::time::timestamps;
 use tidegate_core::error::ApiError;
+use tidegate_core::gate::{self, Power, Right};
 use tidegate_core::parameters::{parse_flag, reject_unknown_parameters};
 use tidegate_engine::audit;
 use tidegate_server::access::Role;
@@ -61,8 +62,7 @@ fn describe_create() -> Operation {
 
 /// The copy is complete before the response starts, so a slow client does not block the database.
 async fn create(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
-    // The database has the keys of sites and the passwords of outputs, which outlast a token.
-    caller.principal.require_password_login()?;
+    require_password(&app, &caller)?;
     let copy = open_copy(&app, BackupScope::Everything).await?;
     let bytes = copy.metadata().map_err(BackupError::from)?.len();
     let chunks = stream::try_unfold(copy, |copy| async {
@@ -86,7 +86,7 @@ fn describe_create_complete() -> Operation {
 }
 
 async fn create_complete(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
-    caller.principal.require_password_login()?;
+    require_password(&app, &caller)?;
     let query = query(&uri);
     reject_unknown_parameters(&query, &["withoutHistory", "recipient"])?;
     let has_history = !parse_flag(&query, "withoutHistory")?;
@@ -115,6 +115,12 @@ async fn create_complete(State(app): AdminStateExtractor, caller: Caller, uri: U
         }
     });
     Ok((headers, Body::from_stream(body)).into_response())
+}
+
+/// Every backup has the keys of sites and the passwords of outputs, which outlast a token.
+fn require_password(app: &AdminState, caller: &Caller) -> Result<(), ApiError> {
+    let download = Power { effect: "a backup".to_owned(), right: Right::Password(String::new()) };
+    gate::check_change(app, &caller.principal, &[], &[download])
 }
 
 /// The file is already unlinked, so closing it deletes it.
