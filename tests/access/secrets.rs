@@ -67,7 +67,7 @@ async fn no_response_shows_them_and_an_edit_or_an_export_keeps_them() {
         let path = &path.replace("/notification2", "/tidegate/v1");
         assert_hidden(&gateway.put(path, &shown.json()).await.expect(200).text());
     }
-    for path in [SITE, "/tidegate/v1/audit?pageSize=100", "/tidegate/v1/status", "/tidegate/v1/plugins/filter"] {
+    for path in [SITE, "/tidegate/v1/audit?limit=100", "/tidegate/v1/status", "/tidegate/v1/plugins/filter"] {
         assert_hidden(&gateway.get(path).await.expect(200).text());
     }
     gateway.call("POST", &format!("{}/test", paths[4])).await.expect(200);

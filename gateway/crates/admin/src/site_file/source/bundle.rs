@@ -90,11 +90,12 @@ impl Scan {
                     [.., "ca"] => is_single,
                     _ => false,
                 };
+                let takes_reference = can_be_reference(&self.path) || driver_setting(&self.path).is_some();
                 if let Some(file) = file.filter(|_| is_bundled) {
                     if self.variables.is_none() || !file.contains("${") {
                         self.files.insert(file.to_owned());
                     }
-                } else if !(is_single && can_be_reference(&self.path) && (file.is_some() || value["env"].is_string())) {
+                } else if !(is_single && takes_reference && (file.is_some() || value["env"].is_string())) {
                     for (name, field) in fields {
                         self.visit_at(name.clone(), field);
                     }
@@ -209,7 +210,7 @@ mod tests {
             "tls.key = 'hunter2'",
             "uri = '${weak}/write?p=hunter2'",
             "uri = 'mqtt://me:${weak}@broker'",
-            "password = 'hunter2${key}'",
+            "proxy.password = 'hunter2${key}'",
             "headers.Authorization = 'Basic hunter2-${key}'",
             r#"tls.certificate = "-----BEGIN PRIVATE KEY-----\nhunter2\n-----END PRIVATE KEY-----""#,
             "filters = [{ plugin = 'sign', settings.apiKey = 'hunter2' }]",
