@@ -24,6 +24,9 @@ LARGEST_MIB = {"small": 5, "standard": 28}
 # Nearly the limits on one table, and on those of a tenant.
 TABLE_MIB = {"small": [11, 11], "standard": [23, 23]}
 INSTANCES = {"small": 100, "standard": 1000}
+# The last uses of a load are created one by one, until one is refused.
+SINGLE_USES = 40
+FAULT_KINDS = ["trap", "deadline", "memory", "output", "refused", "state_full", "unavailable", "quarantined"]
 READINGS = 2
 KEY_READINGS = 30
 
@@ -56,11 +59,13 @@ def upload(gateway, name, script):
     assert response.status < 300, body
 
 
-def subscribe(gateway, device, plugin, number):
-    """Returns the reason if the subscription is refused."""
-    filters = [{"plugin": plugin, "settings": {"n": number}}]
-    subscription = {"source": device, "apis": ["measurements"], "filters": filters, "onFault": "drop"}
-    site = {"subscriptions": {f"{plugin}{number}": subscription}}
+def subscribe(gateway, device, plugin, numbers):
+    """Returns the reason if the subscriptions are refused."""
+    site = {"subscriptions": {}}
+    for number in numbers:
+        filters = [{"plugin": plugin, "settings": {"n": number}}]
+        subscription = {"source": device, "apis": ["measurements"], "filters": filters, "onFault": "drop"}
+        site["subscriptions"][f"{plugin}{number}"] = subscription
     response, body = gateway.send(post("/tidegate/v1/site", json.dumps(site), "PUT"))
     return None if response.status < 300 else json.loads(body)["message"]
 
@@ -82,8 +87,7 @@ def fill_state(gateway, profile):
     }"""
     upload(gateway, "hoard", script)
     device = gateway.call("POST", "/inventory/managedObjects", {"c8y_IsDevice": {}})["id"]
-    for number in range(4):
-        assert subscribe(gateway, device, "hoard", number) is None
+    assert subscribe(gateway, device, "hoard", range(4)) is None
     for _ in range(KEY_READINGS):
         measure(gateway, device)
 
@@ -102,9 +106,8 @@ def serve(gateway, device, uses):
         while metric(gateway, "tidegate_plugin_messages_total", 'plugin="load"') < reading * uses:
             assert time.monotonic() < deadline, "not all uses are served"
             time.sleep(0.2)
-    assert metric(gateway, "tidegate_plugin_faults_total", 'plugin="load"') == metric(
-        gateway, "tidegate_plugin_faults_total", 'plugin="load"', 'kind="loading"'
-    ), "a use has failed"
+    for kind in FAULT_KINDS:
+        assert not metric(gateway, "tidegate_plugin_faults_total", 'plugin="load"', f'kind="{kind}"'), kind
 
 
 class PeakMeter:
@@ -133,9 +136,11 @@ def try_load(options, directory, load):
         if load.fills_state:
             fill_state(gateway, options.profile)
         device = gateway.call("POST", "/inventory/managedObjects", {"c8y_IsDevice": {}})["id"]
-        uses = 0
-        refusal = None
-        while uses < load.max_uses and not (refusal := subscribe(gateway, device, "load", uses)):
+        # Each site file is compared with all subscriptions, so a thousand files would take minutes.
+        uses = max(load.max_uses - SINGLE_USES, 0)
+        refusal = subscribe(gateway, device, "load", range(uses))
+        assert refusal is None, refusal
+        while uses < load.max_uses and not (refusal := subscribe(gateway, device, "load", [uses])):
             uses += 1
         assert refusal is None or "(plugins." in refusal, refusal
         serve(gateway, device, uses)
