@@ -72,6 +72,9 @@ pub(super) struct PluginsInner {
     replacement_dir: Option<PathBuf>,
 }
 
+/// An instance's key, the lease of its use, and whether the instance keeps state.
+type ValidatedSettings = (InstanceKey, Arc<UseLease>, bool);
+
 impl Plugins {
     /// Loads the plugins of [`BuiltInPlugin`], compiling those that are not in `cache_dir`, and starts the worker
     /// threads: one for each core, one for slow instances, and one for trials. A file `<name>.wasm` in
@@ -295,15 +298,14 @@ impl Plugins {
         }
     }
 
-    /// Passes the settings to the guest for validation. Returns the instance's key, the lease of its use, and whether
-    /// the instance keeps state.
+    /// Passes the settings to the guest for validation.
     fn validate_settings<'a>(
         &'a self,
         tenant: &'a Tenant,
         plugin: &'a Plugin,
         settings: &'a str,
         item: UseItem,
-    ) -> BoxFuture<'a, Result<(InstanceKey, Arc<UseLease>, bool), PluginError>> {
+    ) -> BoxFuture<'a, Result<ValidatedSettings, PluginError>> {
         Box::pin(async move {
             let candidate = self.unvalidated_instance(tenant, plugin, settings)?;
             let lease = self.quarantine().uses.lease(candidate.0.use_key(item.clone()));

@@ -85,7 +85,7 @@ impl PipelineState {
         for routed in evaluation.routed.iter().filter(|routed| routed.outcome != RouteOutcome::Held) {
             match self.build_topic_message(routed, &evaluation.remembered, &mut None) {
                 Ok(message) => {
-                    messages.extend(message.map(|message| TopicMessage { missed: missed.clone(), ..message }))
+                    messages.extend(message.map(|message| TopicMessage { missed: missed.clone(), ..message }));
                 }
                 // A timer is repeated, but the message of a non-persistent topic is not.
                 Err(_) if routed.route.topic.non_persistent => self.drop_too_large(routed),

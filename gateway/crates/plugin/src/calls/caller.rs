@@ -15,6 +15,7 @@ use tidegate_base::message::SourceId;
 use crate::faults::admission::{Admission, admit, record_failed_call, record_sources};
 use crate::faults::quarantine::Quarantine;
 use crate::host::functions::{CallBatch, CallInput, SharedServices};
+use crate::memory::eviction::SMALL_INSTANCE_BYTES;
 use crate::sandbox::cpu_time::CpuStopwatch;
 use crate::sandbox::guest::{LiveInstance, PluginCall};
 use crate::sandbox::instance_cache::{StatefulLimit, state_lost_counter};
@@ -105,7 +106,13 @@ impl PluginCaller {
 
     /// The time limit for creating an instance on a worker.
     pub(crate) fn instantiate_timeout(&self, instance: &PluginInstance) -> Duration {
-        if instance.0.is_slow_to_configure { self.limits.configure_timeout() } else { self.limits.call_timeout() }
+        // The time to fill a large memory varies much, and a timeout would count as a fault of the message.
+        let is_large = instance.0.memory_need.instance_bytes > SMALL_INSTANCE_BYTES;
+        if instance.0.is_slow_to_configure || is_large {
+            self.limits.configure_timeout()
+        } else {
+            self.limits.call_timeout()
+        }
     }
 
     /// Makes one trial call. Also returns the instance, unless the call failed.

@@ -11,8 +11,10 @@ use tokio::sync::mpsc::UnboundedSender;
 use super::{PluginUse, UseItem, UseKey};
 use crate::{QuarantineChange, QuarantineEntry};
 
+type LeasedUse = (Arc<PluginUse>, Weak<UseLease>);
+
 pub(crate) struct UseRegistry {
-    uses: Mutex<HashMap<UseKey, (Arc<PluginUse>, Weak<UseLease>)>>,
+    uses: Mutex<HashMap<UseKey, LeasedUse>>,
     /// The stored quarantines of uses that have not been configured since the start.
     stored: Mutex<HashMap<UseKey, QuarantineEntry>>,
     changes: UnboundedSender<QuarantineChange>,

@@ -250,8 +250,6 @@ fn check_entities(name: &str, statistics: &InputStatistics) -> StatusProblems {
 
 #[cfg(test)]
 mod tests {
-    use tidegate_core::App;
-    use tidegate_core::data_guard::DataOwner;
     use tidegate_input::InputFault;
 
     use super::*;

@@ -153,7 +153,7 @@ impl Scan {
             match if declaration.is_object() { declaration.get("default") } else { Some(declaration) } {
                 // A short file must not fill the memory. Each site refuses it at this limit.
                 _ if self.substituted_bytes + text.len() > written.len() + MAX_SUBSTITUTED_BYTES => {
-                    text.push(SITE_VALUE)
+                    text.push(SITE_VALUE);
                 }
                 None => text.push(SITE_VALUE),
                 Some(Value::String(default)) if may_nest => text += &self.with_defaults(default, false),
