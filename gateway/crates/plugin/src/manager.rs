@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::hash::{BuildHasher as _, RandomState};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -331,7 +331,7 @@ impl Plugins {
             key.is_slow_to_configure = properties.is_slow_to_configure;
             if key.is_slow_to_configure {
                 // The first message has to wait for an instance.
-                key.plugin_use.pace.mark_slow(std::time::Instant::now());
+                key.plugin_use.pace.mark_slow(Instant::now());
             }
             key.source_key = properties.source_key;
             key.commands = properties.commands;
@@ -442,6 +442,10 @@ impl Plugins {
                 for plugin_use in uses {
                     let mut failures = plugin_use.failures();
                     group.iter().for_each(|message| failures.record_success(&message.source));
+                    // The filter may never be called again, and would then stay slow for good.
+                    if plugin_use.is_slow() {
+                        plugin_use.pace.record(Duration::ZERO, group.len(), Instant::now());
+                    }
                 }
             }
             Some(BatchResults { per_message, cpu_time: Duration::ZERO })

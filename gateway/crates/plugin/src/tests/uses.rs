@@ -78,6 +78,23 @@ async fn no_instance_carries_data_to_another_audience() {
     assert_ne!(with_secret(7).await, with_secret(8).await);
 }
 
+/// Leaves a use slow, but so that its next quick call ends that.
+fn make_slow_long_ago(instance: &PluginInstance) {
+    let pace = &instance.plugin_use().pace;
+    pace.record(Duration::ZERO, 1_000, Instant::now());
+    pace.mark_slow(Instant::now().checked_sub(Duration::from_mins(2)).unwrap());
+}
+
+#[tokio::test]
+async fn cached_verdicts_end_the_slowness_of_a_filter() {
+    let plugins = start(&PluginLimits::default());
+    let filter = instance(&plugins, FILTER, "'a'").await;
+    assert_eq!(run_filter_cached(&plugins, &filter, messages(1)).await, [Ok(true)]);
+    make_slow_long_ago(&filter);
+    assert_eq!(run_filter_cached(&plugins, &filter, messages(1)).await, [Ok(true)]);
+    assert!(!filter.is_slow());
+}
+
 #[tokio::test]
 async fn recent_faults_end_after_a_quiet_time_or_a_release() {
     let plugins = start(&strict_limits());
