@@ -56,7 +56,7 @@ pub(crate) struct LiveInstance {
     pub(crate) crash: Option<PluginFault>,
     has_imports: bool,
     pub(crate) output_limits: OutputLimits,
-    is_slow_to_configure: bool,
+    pub(crate) is_slow_to_configure: bool,
     commands: CommandSupport,
     /// When the last call began.
     pub(crate) last_used: Instant,

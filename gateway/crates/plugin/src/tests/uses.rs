@@ -96,6 +96,17 @@ async fn cached_verdicts_end_the_slowness_of_a_filter() {
 }
 
 #[tokio::test]
+async fn quick_calls_do_not_end_the_slowness_of_a_use_that_is_slow_to_start() {
+    let plugins = start(&PluginLimits { configure_ms: 30_000, ..quick_limits() });
+    let text = "let n = 0; for (let i = 0; i < 5_000_000; i++) n += i; export default () => true";
+    let filter = configure(&plugins, &script(&plugins, World::Filter, text).await.unwrap(), "null").await;
+    assert_eq!(run_filter(&plugins, &filter, messages(1)).await, [Ok(true)]);
+    make_slow_long_ago(&filter);
+    assert_eq!(run_filter(&plugins, &filter, messages(1)).await, [Ok(true)]);
+    assert!(filter.is_slow());
+}
+
+#[tokio::test]
 async fn recent_faults_end_after_a_quiet_time_or_a_release() {
     let plugins = start(&strict_limits());
     let filter = use_of(&plugins, &script(&plugins, World::Filter, PICKY).await.unwrap(), "{}", 1.into()).await;

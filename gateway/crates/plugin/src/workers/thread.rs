@@ -234,6 +234,12 @@ impl Worker {
             let mut results = self.caller.call_with_retry::<C>(instance, &mut live, &next, call_stopwatch, deadline);
             let now = Instant::now();
             let called = &next.messages()[..results.len().max(1)];
+            // A quick use would start a new instance on the threads of the others. One measurement may be an outlier.
+            if instance.0.is_slow_to_configure && live.as_ref().is_some_and(|live| live.is_slow_to_configure) {
+                for plugin_use in instance.by_uses(called).flat_map(|(_, uses)| uses) {
+                    plugin_use.pace.mark_slow(now);
+                }
+            }
             instance.record_pace(called, call_stopwatch.elapsed_at(now), now);
             if stops_failed_sources {
                 let failed = next.messages().iter().zip(&results).filter(|(_, result)| result.is_err());
