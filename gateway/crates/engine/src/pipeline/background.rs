@@ -106,8 +106,10 @@ impl Background {
         };
         let topic = self.add_topic(&step.topic);
         topic.is_busy = false;
-        step.has_due_timers = std::mem::take(&mut topic.has_due_timers);
+        let has_due_timers = std::mem::take(&mut topic.has_due_timers);
+        // After a step of timers, messages are next.
         if step.messages > 0 {
+            step.has_due_timers = has_due_timers;
             topic.step_size = next_step_size(step.messages, step.elapsed);
         }
         Some(step)

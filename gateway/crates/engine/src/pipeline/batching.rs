@@ -63,9 +63,9 @@ pub(super) async fn run_tenant_queue(
             Some(step) = releases.background.finish_next(), if !releases.background.is_idle() => {
                 if let Some(released) = step.outcome {
                     releases.apply(&step.topic, released);
-                    if step.has_due_timers && may_start {
-                        state.run_timers(&tenant, Some(&step.topic), &mut releases.background).await;
-                    }
+                }
+                if step.has_due_timers && may_start {
+                    state.run_timers(&tenant, Some(&step.topic), &mut releases.background).await;
                 }
                 continue;
             }
