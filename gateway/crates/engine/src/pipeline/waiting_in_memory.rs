@@ -35,8 +35,9 @@ impl PipelineState {
         evaluation: &mut Evaluation,
     ) -> Vec<UncommittedMessages> {
         let is_unstored = |routed: &mut RoutedMessage| {
-            let is_stored = !routed.route.topic.non_persistent && !routed.is_only_watched;
-            routed.outcome == RouteOutcome::Held && !is_stored && routed.error().is_none()
+            // With `pass`, a message of a non-persistent topic can have an error and still wait behind another one.
+            routed.outcome == RouteOutcome::Held
+                && (routed.route.topic.non_persistent || (routed.is_only_watched && routed.error().is_none()))
         };
         let mut by_request: BTreeMap<usize, Vec<WaitingMessage>> = BTreeMap::new();
         for held in evaluation.routed.extract_if(.., is_unstored) {
