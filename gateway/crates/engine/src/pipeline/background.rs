@@ -21,6 +21,7 @@ use super::MAX_BATCH_MESSAGES;
 use super::memory_queue::MemoryQueue;
 use super::release_batch::ReleasedQueues;
 use crate::backlog::TopicKey;
+use crate::routing_table::SubscriptionRoute;
 use crate::writer::WriteError;
 
 /// Steps are sized to take about this long. A step's results wait for its end, and so does a change of its plugins.
@@ -119,6 +120,13 @@ impl Background {
     pub(super) fn remove_finished_topics(&mut self, has_held_messages: impl Fn(&TopicKey) -> bool) {
         self.topics.retain(|key, topic| topic.is_busy || !topic.in_memory.is_empty() || has_held_messages(key));
     }
+}
+
+/// How many of a route's timers fit in a step, by the average cost of its plugins.
+pub(super) fn timers_per_step(route: &SubscriptionRoute) -> usize {
+    let usages = route.evaluating_uses().map(|plugin_use| plugin_use.usage());
+    let cost_us: u128 = usages.map(|usage| usage.cpu_time.as_micros() / u128::from(usage.messages.max(1))).sum();
+    usize::try_from(STEP_TIME.as_micros() / cost_us.max(1) + 1).unwrap_or(usize::MAX)
 }
 
 fn next_step_size(messages: usize, elapsed: Duration) -> usize {

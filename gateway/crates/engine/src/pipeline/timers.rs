@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tidegate_base::message::{Action, ApiName, Message, RecordRef, Tenant};
 use tokio::time::Instant;
 
-use super::background::Background;
+use super::background::{Background, timers_per_step};
 use super::evaluation::{Evaluation, Transactions};
 use super::overtaking::mark_overtaken_in_batch;
 use super::{PipelineState, RouteOutcome, RoutedMessage};
@@ -60,11 +60,13 @@ impl PipelineState {
                 state.keep_expired_keys(now_ms, now_ms + KEY_DELAY_MS, self.limits.state);
             }
             let due = state.take_due(now_ms, per_tick as usize);
-            let ready = self.ready_timers(&route, &state, due).await;
+            let mut ready = self.ready_timers(&route, &state, due).await;
             if ready.is_empty() {
                 continue;
             }
             if route.is_slow() {
+                // The others stay due.
+                ready.truncate(timers_per_step(&route));
                 slow.entry(route.topic.clone()).or_default().push((route, state, ready));
             } else {
                 self.wake_sources(&route, &state, &ready, true).await;
