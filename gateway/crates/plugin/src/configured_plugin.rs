@@ -9,6 +9,7 @@ use std::{fmt, ptr, slice};
 
 use tidegate_base::digest::sha256_hex;
 use tidegate_base::message::{Message, SourceId, Tenant};
+use tidegate_base::secret::settings::{TextSetting, texts};
 
 use super::calls::outcome::{BatchResults, PluginFault, Verdict};
 use super::faults::usage_and_failures::UsageCounters;
@@ -45,7 +46,10 @@ pub(super) enum Audience {
 }
 
 impl Audience {
-    pub(super) fn new(item: &UseItem, plugin: &Plugin, has_secrets: bool) -> Self {
+    /// `secret_settings` are the names of the secrets that the plugin declares.
+    pub(super) fn new(item: &UseItem, plugin: &Plugin, settings: &str, secret_settings: &[String]) -> Self {
+        let has_secrets = !secret_settings.is_empty()
+            || (plugin.id().tenant.is_some() && texts(settings).iter().any(TextSetting::has_secret));
         let has_variables = plugin.0.script_module().is_some_and(|script| script.changes_variables);
         match item {
             UseItem::AuditOutput(_) => Self::Item(item.clone()),

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tidegate_base::message::{Message, Tenant};
-use tidegate_base::secret::settings::{TextSetting, texts};
 use tokio::sync::OnceCell;
 
 use super::calls::filter_transform::{FilterCall, TransformCall};
@@ -321,9 +320,7 @@ impl Plugins {
             let InstanceProperties { keeps_state, uses_store, .. } = properties;
             let mut key = key(keeps_state.then_some(item.id()));
             key.configured_for = Some(item.id());
-            let has_secrets = !properties.commands.secret_settings.is_empty()
-                || (plugin.id().tenant.is_some() && texts(settings).iter().any(TextSetting::has_secret));
-            key.audience = Audience::new(&item, plugin, has_secrets);
+            key.audience = Audience::new(&item, plugin, settings, &properties.commands.secret_settings);
             key.hash = self.hash_with_audience(key.hash, &key.audience);
             key.uses_store = uses_store;
             key.takes_batches = properties.takes_batches;

@@ -104,7 +104,7 @@ impl TrialRunner {
     /// If it does not fit the budget, together with the plan's other uses.
     pub fn add_to_plan(&self, plan: &mut MemoryPlan, is_replacement: bool) -> Result<(), MemoryRefusal> {
         let key = &self.instance.0;
-        let audience = Audience::new(&UseItem::Trial, &key.plugin, !self.secret_settings().is_empty());
+        let audience = Audience::new(&UseItem::Trial, &key.plugin, &key.settings, self.secret_settings());
         let is_shared = !self.keeps_state && audience == Audience::Tenant;
         let planned = PlannedUse {
             owner: key.plugin_use.memory_owner(),
