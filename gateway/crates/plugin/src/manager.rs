@@ -76,7 +76,7 @@ type ValidatedSettings = (InstanceKey, Arc<UseLease>, bool);
 
 impl Plugins {
     /// Loads the plugins of [`BuiltInPlugin`], compiling those that are not in `cache_dir`, and starts the worker
-    /// threads: one for each core, one for slow instances, and one for trials. A file `<name>.wasm` in
+    /// threads: one for each core, as many for slow uses, and one for trials. A file `<name>.wasm` in
     /// `replacement_dir` replaces the built-in component of that name, and runs in the same sandbox.
     ///
     /// # Errors

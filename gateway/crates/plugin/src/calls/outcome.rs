@@ -42,8 +42,8 @@ pub enum PluginFault {
     /// The use has no capacity for the state of this message. The text names the setting.
     #[error("the plugin's state is full: {0}")]
     StateFull(Box<str>),
-    /// The message was not evaluated: the gateway is stopping, it waits behind a failed message of its source, or a
-    /// decoder or processor has already returned too much data for the batch.
+    /// The message was not evaluated: the gateway is stopping, it waits behind a failed message of its source, the use
+    /// has turned out slow, or a decoder or processor has already returned too much data for the batch.
     #[error("the gateway is stopping")]
     Stopped,
     /// The plugin failed too often and was not called.
