@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use tidegate_base::json::InvalidInput;
-use tidegate_engine::audit::AUDIT;
 use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::routing_table::SubscriptionRoute;
 use tidegate_engine::subscription_extension::{PluginSettings, SubscriptionExtension};
@@ -17,6 +16,7 @@ use tidegate_engine::subscription_plugin_loader::{
 use tidegate_plugin::{BuiltInPlugin, PluginInstance, UseItem, World};
 
 use super::subscription::Subscription;
+use crate::data_guard::sends_audit_log;
 
 /// Builds the engine's route for a subscription, with all plugins configured. Unspecified plugin versions are resolved.
 pub fn build_route<'a>(
@@ -62,8 +62,11 @@ pub fn build_route<'a>(
 }
 
 fn use_item(subscription: &Subscription) -> UseItem {
-    let sends_audit_log = subscription.apis.iter().flatten().any(|api| api == AUDIT);
-    if sends_audit_log { UseItem::AuditOutput(subscription.id) } else { UseItem::Subscription(subscription.id) }
+    if sends_audit_log(subscription) {
+        UseItem::AuditOutput(subscription.id)
+    } else {
+        UseItem::Subscription(subscription.id)
+    }
 }
 
 /// `fragments-to-copy` runs last, unless the subscription lists it at another position.
