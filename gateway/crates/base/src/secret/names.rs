@@ -29,6 +29,10 @@ const MESSAGE_MARKERS: [&str; 11] =
     ["bearer", "pass", "pwd", "psk", "secret", "token", "key", "auth", "cred", "://", "eyj"];
 /// A run of at least this length that mixes letters and digits is treated as a key.
 const MIN_KEY_CHARS: usize = 16;
+/// A field's name has one number of at most this many digits.
+const MAX_NAME_DIGITS: usize = 3;
+/// A field's name has a run of at least this many lower-case letters.
+const MIN_NAME_LETTERS: usize = 5;
 
 /// Whether a field of any JSON document holds a secret, ignoring case and punctuation.
 pub fn is_secret_name(name: &str) -> bool {
@@ -63,15 +67,26 @@ pub(crate) fn possible_secret_start(text: &str) -> Option<usize> {
 
 /// A mask counts too, so that it is recognized when a client sends it back.
 fn may_be_key(value: &str) -> bool {
-    value == MASK || find_key(value).is_some()
+    value == MASK || key_candidates(value).any(|word| !is_field_name(word))
 }
 
 /// The offset of the first word that looks like a random key.
 fn find_key(text: &str) -> Option<usize> {
+    text.find(key_candidates(text).next()?)
+}
+
+fn key_candidates(text: &str) -> impl Iterator<Item = &str> {
     let is_key = |word: &&str| {
         word.len() >= MIN_KEY_CHARS && word.contains(|c: char| c.is_ascii_digit()) && word.contains(char::is_alphabetic)
     };
-    text.split(|c: char| !c.is_ascii_alphanumeric()).find(is_key).and_then(|word| text.find(word))
+    text.split(|c: char| !c.is_ascii_alphanumeric()).filter(is_key)
+}
+
+/// Whether a word reads like `co2Concentration` or `temperatureSensor01`, which a random key rarely does.
+fn is_field_name(word: &str) -> bool {
+    let number = word.trim_matches(char::is_alphabetic);
+    let mut lowercase_runs = word.split(|c: char| !c.is_ascii_lowercase());
+    number.len() <= MAX_NAME_DIGITS && lowercase_runs.any(|run| run.len() >= MIN_NAME_LETTERS)
 }
 
 /// Splits `X-Api-Key` or `apiKey` into words in lower case.

@@ -75,6 +75,17 @@ fn settings_keep_everything_but_their_secrets() {
     assert_eq!(restored, written);
 }
 
+#[test]
+fn a_key_that_names_a_field_is_no_secret() {
+    for field in ["/co2Concentration", "/c8y_Air/temperatureSensor01/value", "pm25Concentration"] {
+        let written = format!(r#"{{"key":["source","{field}"]}}"#);
+        assert_eq!(settings::mask(&written), written);
+    }
+    for key in ["0123456789abcdef", "mysecretkey12345", "Qx7TzKpWmRbNvLdH"] {
+        assert_eq!(settings::mask(&format!(r#"{{"key":"{key}"}}"#)), r#"{"key":"***"}"#);
+    }
+}
+
 proptest! {
     #[test]
     fn any_masked_text_comes_back(written in r#"(://|:|@|/|\?|&|=|"|\\| |p|key|token|ä|\{|\}|-----BEGIN PRIVATE KEY-----|-----END){0,24}"#) {
