@@ -111,6 +111,12 @@ pub fn check_history(user: &Principal, api: Api) -> Result<(), AuthError> {
     })
 }
 
+/// Whether the user may see a stored message with this path, such as `/edge/events/1001`, once its owner is readable. An
+/// output that no longer selects the audit log can still hold entries.
+pub fn may_read_message(user: &Principal, path: &str) -> bool {
+    path.split('/').nth(2) != Some(AUDIT) || check_history(user, Api::Audit).is_ok()
+}
+
 /// Whether the output that has this subscription sends the audit log.
 pub fn sends_audit_log(subscription: &Subscription) -> bool {
     subscription.apis.iter().flatten().any(|api| api == AUDIT)

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidegate_base::notification_frame::ParsedNotification;
 use tidegate_base::time::timestamps;
-use tidegate_core::data_guard::DataOwner;
+use tidegate_core::data_guard::{DataOwner, may_read_message};
 use tidegate_core::error::ApiError;
 use tidegate_core::fields::parse_id;
 use tidegate_core::paging::PageRequest;
@@ -173,6 +173,7 @@ async fn list(
         time: timestamps::format_ms(letter.time_ms),
         error: letter.error,
     });
+    let items = items.filter(|letter| may_read_message(&caller.principal, &letter.message.notification));
     let url = format!("{}{}", caller.base_url, uri.path());
     let total = owner.letters().totals().count as usize;
     let body = page_body(&url, &query, "deadLetters", page, total, items);

@@ -8,7 +8,7 @@ use axum::response::Response;
 use hyper::Uri;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tidegate_core::data_guard::DataOwner;
+use tidegate_core::data_guard::{DataOwner, may_read_message};
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_core::subscriptions::errors::not_found;
@@ -144,6 +144,7 @@ async fn list(
             });
         }
     }
+    messages.retain(|held| may_read_message(&caller.principal, &held.message.notification));
     let total = app.topics.held_statistics(&route.topic, route.id).messages;
     Ok(ok(&HeldMessages { total, messages }))
 }

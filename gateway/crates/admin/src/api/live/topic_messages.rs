@@ -11,12 +11,10 @@ use serde::Serialize;
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 use tidegate_base::notification_frame::{ParsedNotification, find_blank_line};
-use tidegate_core::api::Api;
-use tidegate_core::data_guard::{DataOwner, QUEUE_READ_ROLES, check_history};
+use tidegate_core::data_guard::{DataOwner, QUEUE_READ_ROLES, may_read_message};
 use tidegate_core::error::ApiError;
 use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_core::subscriptions::subscription::check_extended_name;
-use tidegate_engine::audit::AUDIT;
 use tidegate_engine::backlog::TopicKey;
 use tidegate_server::access::Principal;
 use tidegate_server::http::caller::Caller;
@@ -123,9 +121,8 @@ pub(super) struct RenderedMessage {
 }
 
 impl RenderedMessage {
-    /// The queue of an output that no longer selects the audit log can still have entries.
     pub(super) fn is_visible_to(&self, user: &Principal) -> bool {
-        self.path.split('/').nth(2) != Some(AUDIT) || check_history(user, Api::Audit).is_ok()
+        may_read_message(user, &self.path)
     }
 
     pub(super) fn new(id: Option<u64>, stored: &Bytes) -> Self {
