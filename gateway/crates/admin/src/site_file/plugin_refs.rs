@@ -21,6 +21,7 @@ use super::field_errors::{DocumentPath, to_text};
 use super::occasion::Occasion;
 use super::plan::Planner;
 use super::planned_plugin::{PlannedPluginRef, render_as_stored, render_ref};
+use super::plugin_secrets::find_overwritten;
 
 /// The field that selects the built-in plugin, even if an upload has its name.
 pub(super) const BUILT_IN_FIELD: &str = "builtIn";
@@ -110,6 +111,12 @@ impl PluginCatalog {
         replaced: Option<&PluginRef>,
     ) -> Result<Option<(World, TrialRunner)>, ApiError> {
         const FIELD: &str = "plugin";
+        if let Some(replaced) = replaced
+            && let Some(setting) = find_overwritten(planned.named.settings.as_str(), replaced.settings.as_str())
+        {
+            let reason = format!("has *** in place of the stored secret '{setting}'; give the secret in 'secrets'");
+            planner.errors.add(&planned.path, reason);
+        }
         let is_named =
             |file: &&PluginFile| file.name == planned.named.plugin && planned.digest.as_ref() == Some(&file.digest);
         let file = self.files.values().flatten().find(is_named);

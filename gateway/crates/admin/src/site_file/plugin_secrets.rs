@@ -64,6 +64,16 @@ pub(super) fn move_into_settings(document: &mut Value, errors: &mut FieldErrors)
     });
 }
 
+/// The path of the first setting in which `***` would take the place of a stored secret. Both are JSON texts.
+pub(super) fn find_overwritten(edited: &str, stored: &str) -> Option<String> {
+    let mut secrets = settings::texts(stored);
+    secrets.retain(|setting| setting.has_secret() && !setting.is_masked());
+    settings::texts(edited)
+        .into_iter()
+        .find(|setting| setting.is_masked() && secrets.iter().any(|secret| secret.path == setting.path))
+        .map(|setting| setting.path)
+}
+
 /// Calls `visit` with the path of each plugin's table, what identifies its item besides the name, and the table.
 fn for_each_plugin(
     value: &mut Value,
@@ -107,6 +117,23 @@ fn replace_texts(plugin: &mut Fields, replacement: impl FnMut(&settings::TextSet
         let replaced = settings::replace_texts(&text, replacement);
         if replaced != text {
             *tree = serde_json::from_str(&replaced).expect("invariant: only strings were replaced");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::find_overwritten;
+
+    #[test]
+    fn a_mask_is_refused_only_where_it_would_replace_a_secret() {
+        let stored = r#"{"token":"a","url":"http://h/?p=b","password":"***"}"#;
+        for (edited, expected) in [
+            (r#"{"token":"***"}"#, Some("token")),
+            (r#"{"token":"c","url":"http://h/?p=***"}"#, Some("url")),
+            (r#"{"token":"c","password":"***"}"#, None),
+        ] {
+            assert_eq!(find_overwritten(edited, stored).as_deref(), expected, "{edited}");
         }
     }
 }
