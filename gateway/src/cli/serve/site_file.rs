@@ -137,7 +137,7 @@ async fn try_apply(app: &Arc<AdminState>, site: StartupSiteFile) -> anyhow::Resu
             Ok(())
         }
         Err(SiteFileError::Invalid(errors)) => Err(print_errors(file.report_errors(errors))),
-        Err(SiteFileError::BlockedByUpload(reason)) => Err(anyhow!(BlockedByUpload(reason))),
+        Err(SiteFileError::BlockedByUpload(reason)) => Err(anyhow!(BlockedByUpload(file.hide_secrets(&reason)))),
         Err(SiteFileError::Failed(reason)) => bail!("cannot apply the site file: {reason}"),
     }
 }

@@ -197,6 +197,12 @@ impl SiteFile {
         InvalidSiteFile { name: self.source.name.clone(), lines: self.error_lines(gateway_errors) }.into()
     }
 
+    /// Replaces the file's secrets in a message of the gateway with `***`.
+    #[must_use]
+    pub fn hide_secrets(&self, message: &str) -> String {
+        text::mask(&SecretFilter::new(&self.report.secrets).redact(message)).into_owned()
+    }
+
     pub(crate) fn error_lines(&self, mut gateway_errors: Vec<FieldError>) -> Vec<String> {
         let ConversionReport { errors, secrets, written_keys, .. } = &self.report;
         let filter = if gateway_errors.is_empty() { SecretFilter::default() } else { SecretFilter::new(secrets) };
