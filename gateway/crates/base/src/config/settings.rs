@@ -470,7 +470,7 @@ pub struct PluginsConfig {
     /// Maximum backoff between retries of [held messages](plugins.md#held-messages).
     pub retry_seconds: u64,
     /// After this many failed calls, or this many consecutive messages with an error, within
-    /// `plugins.quarantine_seconds`, a plugin version is [quarantined](plugins.md#quarantine) unless it works for some
+    /// `plugins.quarantine_seconds`, a use of a plugin is [quarantined](plugins.md#quarantine) unless it works for some
     /// source.
     pub quarantine_faults: u32,
     /// Time window for `plugins.quarantine_faults`, and how long a plugin is then not called for the sources on which

@@ -37,8 +37,8 @@ const WEBHOOK_PATH: &str = "/tidegate/v1/webhooks/";
 #[schemars(title = "HTTP")]
 pub(super) struct HttpConfig {
     /// The URL, with `https://`, or with `http://` if the gateway's settings allow that. Its path and query can contain
-    /// the placeholders `{device}`, `{source}`, `{api}` and `{type}`. It cannot contain `user@` or `#`. Responses show
-    /// it in full, so write `{token}` in place of a secret.
+    /// the placeholders `{device}`, `{source}`, `{api}` and `{type}`. It cannot contain `user@` or `#`. Responses mask
+    /// secret parameters but show the path, so write `{token}` there in place of a secret.
     #[schemars(extend("pattern" = "^[hH][tT][tT][pP][sS]?://[^#]+$"))]
     uri: String,
     /// A secret that replaces `{token}` in the URL, such as the token of a Telegram bot. Responses show it as `***`.
