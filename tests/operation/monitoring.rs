@@ -250,7 +250,8 @@ async fn status_lists_failing_endpoints_topics_and_plugins() {
     let expected = [
         "Pumps uses 100 % of its quota",
         "Motors: 5 messages pending because a plugin is failing",
-        "broken version 1 since 20",
+        "broken version 1 in subscription ",
+        "(Motors) since 20",
         "hook of Pumps: http://127.0.0.1:",
         "urn:ngsi-ld:Subscription:S: mqtt://127.0.0.1:",
     ];
