@@ -81,9 +81,13 @@ async fn looping_plugins_are_quarantined() {
         if plugins > 1 {
             continue;
         }
-        while gateway.metric("tidegate_messages_held").await == 0.0 {
+        // A message that only waits for the slow plugin has no error. One that the plugin fails on is dropped.
+        eventually("the quarantine holds a message", async || {
             measure(999).await;
-        }
+            let held = attacker.authenticate(gateway.get("/tidegate/v1/subscriptions/loop0/held")).await.expect(200);
+            held.json()["messages"][0]["error"].is_string().then_some(())
+        })
+        .await;
         let calls = || gateway.metric("tidegate_plugin_calls_total");
         let before = calls().await;
         for value in 1_000..1_010 {
