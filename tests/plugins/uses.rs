@@ -99,7 +99,11 @@ async fn a_loop_in_a_shared_call_is_blamed_only_on_the_use_of_its_message() {
     post(&gateway, [(&fan, 1), (&pump, 13), (&fan, 2)]).await;
     assert_receives(&mut good, [1, 2]).await;
     wait_for_held(&gateway, "Loops", 1).await;
-    let problems = plugin_problems(&gateway);
+    // The message is also held while it waits for its second call.
+    let problems = eventually("the status names the plugin", async || {
+        Some(plugin_problems(&gateway)).filter(|problems| !problems.is_empty())
+    })
+    .await;
     let expected = format!("in subscription {looping} (Loops) has exceeded its time limit");
     assert!(matches!(&problems[..], [line] if line.contains(&expected)), "{problems:?}");
 }

@@ -83,7 +83,9 @@ async fn looping_plugins_are_quarantined() {
         }
         // A message that only waits for the slow plugin has no error. One that the plugin fails on is dropped.
         eventually("the quarantine holds a message", async || {
-            measure(999).await;
+            for value in 990..995 {
+                measure(value).await;
+            }
             let held = attacker.authenticate(gateway.get("/tidegate/v1/subscriptions/loop0/held")).await.expect(200);
             held.json()["messages"][0]["error"].is_string().then_some(())
         })
