@@ -9,7 +9,6 @@ use serde_json::json;
 use tidegate_base::message::{Action, Message, Tenant};
 use tidegate_core::App;
 use tidegate_core::api::Api;
-use tidegate_core::data_guard::sends_audit_log;
 use tidegate_core::processing_mode::ProcessingOptions;
 use tidegate_engine::audit::{AUDIT, AuditRecord};
 use tidegate_engine::writer::{BackgroundJobError, WriteError};
@@ -31,7 +30,7 @@ pub(crate) async fn forward(app: &App, cursor: &mut i64, last: i64) -> Result<()
     let tenants: Vec<&str> = outputs
         .iter()
         .filter(|output| {
-            app.subscription_index.get(&output.topic.tenant, output.id).is_some_and(|it| sends_audit_log(&it))
+            app.subscription_index.get(&output.topic.tenant, output.id).is_some_and(|it| it.sends_audit_log())
         })
         .map(|output| output.topic.tenant.as_str())
         .collect();

@@ -18,7 +18,6 @@ use crate::App;
 use crate::api::Api;
 use crate::error::ApiError;
 use crate::output_powers::check_readers;
-use crate::subscriptions::subscription::Subscription;
 
 /// A user with one of these roles may read the messages in queues.
 pub const QUEUE_READ_ROLES: [Role; 2] = [Role::TidegateNotificationRead, Role::Notification2Admin];
@@ -117,11 +116,6 @@ pub fn may_read_message(user: &Principal, path: &str) -> bool {
     path.split('/').nth(2) != Some(AUDIT) || check_history(user, Api::Audit).is_ok()
 }
 
-/// Whether the output that has this subscription sends the audit log.
-pub fn sends_audit_log(subscription: &Subscription) -> bool {
-    subscription.apis.iter().flatten().any(|api| api == AUDIT)
-}
-
 /// Checks what a queue is fed with, and not each message's API, which a processor can change.
 fn check_contents(app: &App, user: &Principal, topic: &TopicKey) -> Result<(), AuthError> {
     if topic.tenant != user.tenant {
@@ -132,7 +126,7 @@ fn check_contents(app: &App, user: &Principal, topic: &TopicKey) -> Result<(), A
     }
     let output = topic.owning_output().and_then(|name| app.outputs.of_consumer(topic, name));
     match output.and_then(|output| app.subscription_index.get(&topic.tenant, output.id)) {
-        Some(subscription) if sends_audit_log(&subscription) => check_history(user, Api::Audit),
+        Some(subscription) if subscription.sends_audit_log() => check_history(user, Api::Audit),
         _ => Ok(()),
     }
 }

@@ -7,7 +7,6 @@ use tidegate_engine::tables::may_read_table;
 use tidegate_server::access::{DEFAULT_TENANT, Principal, Role};
 
 use crate::App;
-use crate::data_guard::sends_audit_log;
 use crate::error::ApiError;
 use crate::gate::{self, Power, Right};
 
@@ -81,7 +80,7 @@ pub fn check_table_change(app: &App, user: &Principal, table: &str) -> Result<()
         let topic = &route.topic;
         powers.extend(powers_of_readers(app, &user.tenant, &topic.name, topic.non_persistent, None));
         let subscription = app.subscription_index.get(&user.tenant, route.id);
-        if subscription.is_some_and(|subscription| sends_audit_log(&subscription)) {
+        if subscription.is_some_and(|subscription| subscription.sends_audit_log()) {
             let effect =
                 format!("the output '{}', which sends the audit log", topic.owning_output().unwrap_or_default());
             powers.push(Power::of_role(effect, Role::TidegateAuditRead));

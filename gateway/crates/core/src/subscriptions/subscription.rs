@@ -78,6 +78,12 @@ pub fn includes_states_by_default(apis: &[String], type_filter: Option<&str>) ->
 pub type NameCheck = fn(&str, &str) -> Result<(), InvalidInput>;
 
 impl Subscription {
+    /// Whether the output that has this subscription sends the audit log.
+    #[must_use]
+    pub fn sends_audit_log(&self) -> bool {
+        self.apis.iter().flatten().any(|api| api == audit::AUDIT)
+    }
+
     /// Parses a create request. The id is set to 0.
     ///
     /// JSON null counts as absent. Both spellings of the filter are accepted: `subscriptionFilter` with `typeFilter`,

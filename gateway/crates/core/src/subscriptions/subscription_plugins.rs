@@ -16,7 +16,6 @@ use tidegate_engine::subscription_plugin_loader::{
 use tidegate_plugin::{BuiltInPlugin, PluginInstance, UseItem, World};
 
 use super::subscription::Subscription;
-use crate::data_guard::sends_audit_log;
 
 /// Builds the engine's route for a subscription, with all plugins configured. Unspecified plugin versions are resolved.
 pub fn build_route<'a>(
@@ -62,7 +61,7 @@ pub fn build_route<'a>(
 }
 
 fn use_item(subscription: &Subscription) -> UseItem {
-    if sends_audit_log(subscription) {
+    if subscription.sends_audit_log() {
         UseItem::AuditOutput(subscription.id)
     } else {
         UseItem::Subscription(subscription.id)
