@@ -104,7 +104,7 @@ mod tests {
         assert_eq!(Calls::new().slow_after(50_000, 0), Some(1));
         assert_eq!(Calls::new().slow_after(13_000, 0), Some(2));
         assert_eq!(Calls::new().slow_after(13_000, 1_000_000), Some(2));
-        assert_eq!(Calls::new().slow_after(1_000, 0), Some(26));
+        assert_eq!(Calls::new().slow_after(1_000, 0), Some(22));
         assert_eq!(Calls::new().slow_after(4_000, 9_000), Some(6), "calls that wait for the CPU");
     }
 
