@@ -97,6 +97,20 @@ async fn messages_of_a_slow_filter_wait_on_disk_and_outlast_a_kill() {
 }
 
 #[tokio::test]
+async fn a_release_returns_while_a_slow_filter_is_behind() {
+    let mut site = Site::start(&slow_filter()).await;
+    site.gateway.subscribe(&subscription("slow", json!({"filters": [{"plugin": "slow"}]}))).await;
+    let mut consumer = site.gateway.consumer("slow", "reader").await;
+    site.post(1..=READINGS).await;
+    site.switches.reached(STEP).await;
+    let released = site.gateway.post("/tidegate/v1/subscriptions/slow/release", &json!({})).await.expect(200).json();
+    assert!(released["held"].as_u64() > Some(0), "{released}");
+    site.switches.release(STEP);
+    let expected = even_values(READINGS);
+    assert_eq!(receive(&mut consumer, expected.len()).await, expected);
+}
+
+#[tokio::test]
 async fn messages_of_a_non_persistent_topic_wait_in_memory() {
     let mut site = Site::start(&slow_filter()).await;
     let mut slow = subscription("slow", json!({"filters": [{"plugin": "slow"}]}));

@@ -92,10 +92,7 @@ async fn bad_messages_cost_no_good_one_under_drop_or_pass_and_show_in_the_status
 
 #[tokio::test]
 async fn a_loop_in_a_shared_call_is_blamed_only_on_the_use_of_its_message() {
-    // With the default limit, the calls for one message cannot lead to a quarantine, which has another text.
-    let gateway = Gateway::start().await;
-    upload_script(&gateway, "picky", PICKY).await.expect(201);
-    let pump = gateway.device("pump").await;
+    let (gateway, pump) = start().await;
     let fan = gateway.device("fan").await;
     let (_, mut good) = subscribe(&gateway, "Good", &fan, json!({}), "set-aside").await;
     let (looping, _consumer) = subscribe(&gateway, "Loops", &pump, json!({}), "set-aside").await;
@@ -138,4 +135,21 @@ async fn uses_are_ranked_by_their_cost() {
     assert!(succeeded, "{error}");
     let ranks: Vec<_> = out.lines().skip_while(|line| !line.starts_with("RANK")).skip(1).collect();
     assert!(matches!(ranks[..], [first, second] if first.contains("(Loops)") && second.contains("(Changes)")), "{out}");
+}
+
+#[tokio::test]
+async fn a_non_persistent_queue_keeps_good_messages_while_its_plugin_is_suspended() {
+    // Six timeouts use up the share of the time in which a suspended plugin is still called.
+    let gateway = Gateway::with_config("[plugins]\nquarantine_faults = 1\nquarantine_seconds = 3\n").await;
+    upload_script(&gateway, "picky", PICKY).await.expect(201);
+    let pump = gateway.device("pump").await;
+    let mut subscription = measurement_subscription("Live", &pump);
+    subscription["nonPersistent"] = json!(true);
+    subscription["tidegate"] = json!({"filters": [{"plugin": "picky"}]});
+    gateway.subscribe(&subscription).await;
+    let request = json!({"subscription": "Live", "subscriber": "reader", "nonPersistent": true});
+    let mut consumer = gateway.consumer_with_token(&gateway.request_token(&request).await).await.unwrap();
+    post(&gateway, [13; 8].into_iter().chain([1, 2]).map(|value| (&pump, value))).await;
+    assert_receives(&mut consumer, [1, 2]).await;
+    assert!(gateway.metric("tidegate_plugin_faults_total").await > 8.0, "the plugin was never suspended");
 }

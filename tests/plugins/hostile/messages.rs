@@ -77,19 +77,18 @@ async fn looping_plugins_are_quarantined() {
             }
         };
         bystanders.assert_unaffected_by(&format!("{plugins} looping plugins, until quarantine"), attack).await;
-        // That share is six seconds for each plugin.
-        if plugins > 1 {
-            continue;
-        }
         // A message that only waits for the slow plugin has no error. One that the plugin fails on is dropped.
-        eventually("the quarantine holds a message", async || {
-            for value in 990..995 {
-                measure(value).await;
-            }
-            let held = attacker.authenticate(gateway.get("/tidegate/v1/subscriptions/loop0/held")).await.expect(200);
-            held.json()["messages"][0]["error"].is_string().then_some(())
-        })
-        .await;
+        for number in 0..plugins {
+            let path = format!("/tidegate/v1/subscriptions/loop{number}/held");
+            eventually("the quarantine holds a message", async || {
+                for value in 990..995 {
+                    measure(value).await;
+                }
+                let held = attacker.authenticate(gateway.get(&path)).await.expect(200);
+                held.json()["messages"][0]["error"].is_string().then_some(())
+            })
+            .await;
+        }
         let calls = || gateway.metric("tidegate_plugin_calls_total");
         let before = calls().await;
         for value in 1_000..1_010 {

@@ -73,14 +73,8 @@ impl OnFault {
     /// What this policy does with a message that has got `fault`, in a topic that is non-persistent or not.
     #[must_use]
     pub fn for_fault(self, fault: &PluginFault, is_non_persistent: bool) -> Self {
-        let policy = match self {
-            _ if fault.is_from_call() => self,
-            // The message cannot wait, and its receiver prefers it unevaluated to lost.
-            Self::Pass if is_non_persistent && *fault != PluginFault::Loading => Self::Pass,
-            // The message may be valid, so it waits with the later ones until the plugin is called again.
-            _ => Self::Hold,
-        };
-        policy.in_topic(is_non_persistent)
+        // A message that the plugin has not seen may be valid, so it waits with the later ones, if need be in memory.
+        if fault.is_from_call() { self.in_topic(is_non_persistent) } else { Self::Hold }
     }
 
     /// What this policy becomes in a topic, which cannot keep messages if it is non-persistent.

@@ -86,6 +86,11 @@ impl Topic {
         Some(ExcessHeld::Refillable { subscription, ids })
     }
 
+    /// Whether the topic is halfway to having too many held messages.
+    pub(crate) fn holds_many_messages(&self) -> bool {
+        self.log().held.count() > MAX_HELD / 2
+    }
+
     /// The statements that record held messages of one subscription, each of which is given with its size.
     pub(crate) fn held_gap_statements(&self, subscription: u64, messages: &[(usize, HeldMetadata)]) -> Vec<Statement> {
         let mut by_step = BTreeMap::<u8, (usize, HistoryGap)>::new();

@@ -53,11 +53,10 @@ impl ActiveQueues {
                 entry.insert(ActiveQueue { callers: Vec::new(), is_blocked: caller.is_some(), min_id: 0 })
             }
         };
+        queue.callers.retain(|caller| !caller.progress.is_closed() || caller.discards.is_some());
         queue.callers.extend(caller);
         // A retry can put older messages back into the queue.
-        self.order.remove(&(key.is_late, queue.min_id, key));
-        queue.min_id = 0;
-        self.order.insert((key.is_late, 0, key));
+        self.move_to(key, Some(0));
     }
 
     /// Adds the queues of `other`, which have no callers.

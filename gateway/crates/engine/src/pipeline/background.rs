@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::MAX_BATCH_MESSAGES;
-use super::memory_queue::MemoryQueue;
+use super::memory_queue::{MemoryQueue, WaitingMessage};
 use super::release_batch::ReleasedQueues;
 use crate::backlog::TopicKey;
 use crate::routing_table::SubscriptionRoute;
@@ -28,12 +28,14 @@ use crate::writer::WriteError;
 const STEP_TIME: Duration = Duration::from_millis(200);
 /// A step has at most this many times the messages of the previous one.
 const MAX_GROWTH: usize = 4;
+/// See [`Background::backpressure`].
+const MAX_BACKPRESSURE_PER_MESSAGE: Duration = Duration::from_millis(1);
 
 /// A tenant's topics whose messages wait for slow plugins, and the running steps.
 #[derive(Default)]
 pub(super) struct Background {
     pub(super) topics: FastHashMap<Arc<TopicKey>, SlowTopic>,
-    steps: JoinSet<FinishedStep>,
+    steps: JoinSet<StepResult>,
 }
 
 pub(super) struct SlowTopic {
@@ -42,23 +44,42 @@ pub(super) struct SlowTopic {
     pub(super) has_due_timers: bool,
     /// The number of messages for the next step.
     pub(super) step_size: usize,
+    /// What the last step has needed for each message, including its commit.
+    message_time: Option<Duration>,
     /// The waiting messages, if the topic is non-persistent.
     pub(super) in_memory: MemoryQueue,
 }
 
 impl Default for SlowTopic {
     fn default() -> Self {
-        Self { is_busy: false, has_due_timers: false, step_size: 1, in_memory: MemoryQueue::default() }
+        Self {
+            is_busy: false,
+            has_due_timers: false,
+            step_size: 1,
+            message_time: None,
+            in_memory: MemoryQueue::default(),
+        }
     }
 }
 
-/// What a step has done to queues of held messages, if it has worked on any.
-pub(super) type StepOutcome = Option<Result<ReleasedQueues, WriteError>>;
+pub(super) enum StepOutcome {
+    /// The step has released held messages.
+    Released(Result<ReleasedQueues, WriteError>),
+    /// The step has evaluated messages from memory, except for these, for which a plugin could not be called.
+    Blocked(Vec<WaitingMessage>),
+    Timers,
+}
 
 pub(super) struct FinishedStep {
     pub(super) topic: Arc<TopicKey>,
-    pub(super) outcome: StepOutcome,
+    pub(super) released: Option<Result<ReleasedQueues, WriteError>>,
     pub(super) has_due_timers: bool,
+}
+
+/// What the task of a step returns.
+struct StepResult {
+    topic: Arc<TopicKey>,
+    outcome: StepOutcome,
     messages: usize,
     elapsed: Duration,
 }
@@ -94,29 +115,58 @@ impl Background {
             fault_points::async_point("slow-step").await;
             let started = Instant::now();
             let outcome = step.await;
-            FinishedStep { topic, outcome, has_due_timers: false, messages, elapsed: started.elapsed() }
+            StepResult { topic, outcome, messages, elapsed: started.elapsed() }
         });
     }
 
     /// Waits for the end of a step. Returns `None` at once if none is running.
     pub(super) async fn finish_next(&mut self) -> Option<FinishedStep> {
-        let mut step = match self.steps.join_next().await? {
-            Ok(step) => step,
+        let StepResult { topic: key, outcome, messages, elapsed } = match self.steps.join_next().await? {
+            Ok(result) => result,
             // The tenant's task is supervised. A step is only cancelled when the runtime ends.
             Err(error) => resume_unwind(error.try_into_panic().ok()?),
         };
-        let topic = self.add_topic(&step.topic);
+        let topic = self.add_topic(&key);
         topic.is_busy = false;
-        let has_due_timers = std::mem::take(&mut topic.has_due_timers);
         // After a step of timers, messages are next.
-        if step.messages > 0 {
-            step.has_due_timers = has_due_timers;
-            topic.step_size = next_step_size(step.messages, step.elapsed);
+        let has_due_timers = std::mem::take(&mut topic.has_due_timers) && messages > 0;
+        if messages > 0 {
+            topic.step_size = next_step_size(messages, elapsed);
+            topic.message_time = Some(elapsed.div_f64(messages as f64));
         }
-        Some(step)
+        let released = match outcome {
+            StepOutcome::Released(released) => Some(released),
+            StepOutcome::Blocked(blocked) => {
+                for message in blocked {
+                    topic.in_memory.block(message);
+                }
+                None
+            }
+            StepOutcome::Timers => None,
+        };
+        Some(FinishedStep { topic: key, released, has_due_timers })
     }
 
-    /// Returns the topics for which nothing waits to the tenant's batches.
+    /// Whether a topic without a running step has messages in memory to evaluate, or nothing left to wait for.
+    pub(super) fn is_ready(&self) -> bool {
+        self.topics.values().any(|topic| !topic.is_busy && (topic.in_memory.is_ready() || topic.in_memory.is_empty()))
+    }
+
+    /// When the next blocked messages in memory are tried again.
+    pub(super) fn next_retry(&self) -> Option<Instant> {
+        self.topics.values().filter(|topic| !topic.is_busy).filter_map(|topic| topic.in_memory.retry_at()).min()
+    }
+
+    /// How long the tenant's requests pause after one of them has added these messages to a topic that is far behind.
+    ///
+    /// The held messages that a topic has too many of return late, and change no state. A pause lets a plugin that is
+    /// only a little slow keep up with a bulk load instead. A slower one would hold up the whole tenant for good.
+    pub(super) fn backpressure(&self, topic: &TopicKey, messages: u32) -> Duration {
+        let message_time = self.topics.get(topic).and_then(|topic| topic.message_time);
+        message_time.filter(|time| *time <= MAX_BACKPRESSURE_PER_MESSAGE).unwrap_or_default() * messages
+    }
+
+    /// Forgets the topics that have no waiting messages, so that the tenant's batches evaluate their new ones again.
     pub(super) fn remove_finished_topics(&mut self, has_held_messages: impl Fn(&TopicKey) -> bool) {
         self.topics.retain(|key, topic| topic.is_busy || !topic.in_memory.is_empty() || has_held_messages(key));
     }
@@ -124,9 +174,8 @@ impl Background {
 
 /// How many of a route's timers fit in a step, by the average cost of its plugins.
 pub(super) fn timers_per_step(route: &SubscriptionRoute) -> usize {
-    let usages = route.evaluating_uses().map(|plugin_use| plugin_use.usage());
-    let cost_us: u128 = usages.map(|usage| usage.cpu_time.as_micros() / u128::from(usage.messages.max(1))).sum();
-    usize::try_from(STEP_TIME.as_micros() / cost_us.max(1) + 1).unwrap_or(usize::MAX)
+    let cost: Duration = route.evaluating_uses().map(|plugin_use| plugin_use.usage().cpu_time_per_message()).sum();
+    usize::try_from(STEP_TIME.as_micros() / cost.as_micros().max(1) + 1).unwrap_or(usize::MAX)
 }
 
 fn next_step_size(messages: usize, elapsed: Duration) -> usize {
@@ -139,6 +188,21 @@ fn next_step_size(messages: usize, elapsed: Duration) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::routing_table::tests::route;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_plugin_that_can_keep_up_slows_down_requests() {
+        let topic = route(1, "a").topic;
+        let mut background = Background::default();
+        for (step_ms, expected_ms) in [(50, 500), (1_300, 0)] {
+            background.start(topic.clone(), 100, async move {
+                tokio::time::sleep(Duration::from_millis(step_ms)).await;
+                StepOutcome::Blocked(Vec::new())
+            });
+            assert!(background.finish_next().await.is_some());
+            assert_eq!(background.backpressure(&topic, 1_000).as_millis() / 50, expected_ms / 50);
+        }
+    }
 
     #[test]
     fn steps_settle_at_their_time() {

@@ -50,6 +50,9 @@ pub(super) async fn run_tenant_queue(
         }
         let may_start = next_change.is_none();
         let timer = state.next_timer(&tenant).filter(|_| may_start).map(|due| due.max(next_tick));
+        releases.requests_paused_until.take_if(|until| *until <= Instant::now());
+        let retry = releases.background.next_retry().filter(|_| may_start);
+        let wake = [timer, retry, releases.requests_paused_until].into_iter().flatten().min();
         let next = tokio::select! {
             biased;
             Some(release_request) = release_requests.recv() => {
@@ -61,7 +64,7 @@ pub(super) async fn run_tenant_queue(
                 continue;
             }
             Some(step) = releases.background.finish_next(), if !releases.background.is_idle() => {
-                if let Some(released) = step.outcome {
+                if let Some(released) = step.released {
                     releases.apply(&step.topic, released);
                 }
                 if step.has_due_timers && may_start {
@@ -69,9 +72,9 @@ pub(super) async fn run_tenant_queue(
                 }
                 continue;
             }
-            next = requests.recv() => Some(next),
+            next = requests.recv(), if releases.requests_paused_until.is_none() => Some(next),
             () = ready(()), if may_start && releases.is_ready() => None,
-            () = async { sleep_until(timer.unwrap_or(next_tick)).await }, if timer.is_some() => None,
+            () = async { sleep_until(wake.unwrap_or(next_tick)).await }, if wake.is_some() => None,
         };
         match next {
             Some(Some(first)) => collect_and_process_batch(&state, first, &mut requests, &permits, &mut releases).await,
@@ -148,6 +151,7 @@ impl PipelineState {
             self.run_transforms(&mut evaluation).await;
             fault_points::point("judged");
             self.add_unevaluated_queues(&mut evaluation.routed, &mut to_release);
+            self.apply_backpressure(&evaluation.routed, releases);
             let unstored = self.take_unstored(&mut part, &mut evaluation);
             let permit = if remaining.len() == 0 { permit.take() } else { None };
             let mut newly_held = NewlyHeld::default();

@@ -80,6 +80,10 @@ impl Transactions {
         self.entries.iter().filter_map(|(_, transaction)| transaction.as_ref())
     }
 
+    pub(super) fn has_writes(&self) -> bool {
+        self.iter().any(StateTransaction::has_writes)
+    }
+
     /// Takes the transaction of a request, or with 0 the single one.
     pub(super) fn take(&mut self, index: usize) -> Option<StateTransaction> {
         self.entries[index].1.take()

@@ -134,8 +134,6 @@ impl PipelineState {
     /// and counted the fault.
     pub(super) fn apply_fault(&self, routed: &mut RoutedMessage, position: usize, fault: PluginFault) {
         routed.outcome = match self.on_fault(routed).for_fault(&fault, routed.route.topic.non_persistent) {
-            // No plugin has seen the message. It can wait even for a non-persistent topic.
-            _ if fault == PluginFault::Stopped => RouteOutcome::Held,
             OnFault::Pass => RouteOutcome::Passed,
             OnFault::SetAside | OnFault::Hold if routed.is_discarded_on_fault && fault.is_from_call() => {
                 RouteOutcome::Discarded

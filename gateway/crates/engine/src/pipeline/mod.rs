@@ -126,7 +126,7 @@ struct PipelineState {
     queues: Mutex<FastHashMap<Tenant, Arc<TenantQueue>>>,
     tasks: TaskTracker,
     stop_releases: CancellationToken,
-    /// The writer does not save the states of replays.
+    /// The plugin state of replays has its own pool, because the writer must not save it.
     replay_states: Arc<StatePool>,
 }
 
@@ -407,6 +407,13 @@ impl RoutedMessage {
             may_overtake: false,
             is_foreground: false,
         }
+    }
+
+    /// The message as a further evaluation starts with it: the original, after the filters that it has passed.
+    fn restarted(self) -> Self {
+        let Self { request_index, original, route, kind, step, wake_step, is_notification, is_only_watched, .. } = self;
+        let restarted = Self::new(request_index, original, route, kind);
+        Self { step, wake_step, is_notification, is_only_watched, ..restarted }
     }
 
     /// Whether the transform at this step applies. A timer skips those before its processor.

@@ -11,16 +11,21 @@
 //! A release may exceed the quota and use the reserve of a full store, because it deletes as much data as it adds.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures_util::future::{Either, select};
 use tidegate_base::message::Tenant;
 use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
 
 use super::active_queues::{ActiveQueues, ReleaseCaller};
-use super::background::Background;
+use super::background::{Background, StepOutcome};
 use super::memory_queue::MemoryQueue;
 use super::release_batch::ReleasedQueues;
-use super::{MAX_BATCH_MESSAGES, Pipeline, PipelineState};
+use super::{MAX_BATCH_MESSAGES, Pipeline, PipelineState, RouteOutcome, RoutedMessage};
 use crate::backlog::{Topic, TopicKey};
 use crate::routing_table::SubscriptionRoute;
 use crate::writer::WriteError;
@@ -28,6 +33,8 @@ use crate::writer::WriteError;
 /// A release batch has this many parts, each as large as a batch of requests, so that it catches up with newly held
 /// messages.
 const PARTS_PER_RELEASE: usize = 4;
+/// New messages can keep the queues of a slow plugin from ever becoming empty.
+const MAX_WAIT_FOR_SLOW_PLUGINS: Duration = Duration::from_secs(10);
 /// The reason under which the held messages that a user deletes are counted.
 pub const DISCARDED_REASON: &str = "discarded";
 
@@ -75,11 +82,13 @@ pub(super) struct PendingReleases {
     /// The topic that was processed last, for round robin.
     last_topic: Option<Arc<TopicKey>>,
     pub(super) background: Background,
+    /// See [`Background::backpressure`].
+    pub(super) requests_paused_until: Option<Instant>,
 }
 
 impl Pipeline {
     /// Runs the plugins again on these subscriptions' held messages, in order. Returns when all are released, the
-    /// remaining ones fail again, or the gateway stops.
+    /// remaining ones fail again, or the gateway stops. With a slow plugin it returns earlier, and the release goes on.
     ///
     /// Other subscriptions' messages in the same queues are released too. A queue that starts with another
     /// subscription's message is left to that subscription's release.
@@ -122,7 +131,14 @@ impl Pipeline {
         }
         drop(progress);
         let mut released = ReleaseSummary::default();
-        while let Some(ReleaseSummary { passed, dropped, discarded, set_aside, .. }) = progress_receiver.recv().await {
+        let mut is_slow = pin!(async {
+            sleep(MAX_WAIT_FOR_SLOW_PLUGINS).await;
+            while !routes.iter().any(|route| route.is_slow()) {
+                sleep(MAX_WAIT_FOR_SLOW_PLUGINS).await;
+            }
+        });
+        while let Either::Left((Some(summary), _)) = select(pin!(progress_receiver.recv()), &mut is_slow).await {
+            let ReleaseSummary { passed, dropped, discarded, set_aside, .. } = summary;
             released.passed += passed;
             released.dropped += dropped;
             released.discarded += discarded;
@@ -146,8 +162,7 @@ impl PendingReleases {
     /// Whether there is work for a topic that has no step running.
     pub(super) fn is_ready(&self) -> bool {
         let requested = self.requests.iter().map(|request| request.topic.key());
-        let mut keys = requested.chain(self.topics.keys()).chain(self.background.topics.keys());
-        keys.any(|key| !self.background.is_busy(key))
+        requested.chain(self.topics.keys()).any(|key| !self.background.is_busy(key)) || self.background.is_ready()
     }
 
     /// Adds the queues of the requests. A retry changes the order of its topic, so it waits for a running step.
@@ -163,12 +178,12 @@ impl PendingReleases {
         }
     }
 
-    /// The topics that have no step running, round robin.
-    fn ready_topics(&self) -> Vec<Arc<TopicKey>> {
-        let ready = self.topics.keys().filter(|key| !self.background.is_busy(key)).cloned();
-        let (mut next, earlier): (Vec<_>, Vec<_>) = ready.partition(|key| Some(key) > self.last_topic.as_ref());
-        next.extend(earlier);
-        next
+    /// The next topic that has no step running, round robin.
+    fn next_topic(&mut self) -> Option<Arc<TopicKey>> {
+        let after_last = self.last_topic.take().map_or(Bound::Unbounded, Bound::Excluded);
+        let later = self.topics.range((after_last, Bound::Unbounded)).map(|(key, _)| key);
+        self.last_topic = later.chain(self.topics.keys()).find(|key| !self.background.is_busy(key)).cloned();
+        self.last_topic.clone()
     }
 
     /// Applies the outcome of a batch of a topic.
@@ -208,6 +223,19 @@ impl PipelineState {
         topic.holding_subscriptions().into_iter().filter_map(route).any(|route| route.is_slow())
     }
 
+    /// Pauses the tenant's requests if an evaluated batch adds messages to topics that are far behind.
+    pub(super) fn apply_backpressure(&self, routed: &[RoutedMessage], releases: &mut PendingReleases) {
+        let is_far_behind =
+            |key: &&Arc<TopicKey>| self.topics.get(key).is_some_and(|topic| topic.holds_many_messages());
+        for key in releases.background.topics.keys().filter(is_far_behind) {
+            let added =
+                routed.iter().filter(|routed| routed.outcome == RouteOutcome::Held && routed.route.topic == *key);
+            let pause = releases.background.backpressure(key, u32::try_from(added.count()).unwrap_or(u32::MAX));
+            let start = releases.requests_paused_until.map_or_else(Instant::now, |until| until.max(Instant::now()));
+            releases.requests_paused_until = Some(start + pause);
+        }
+    }
+
     /// Releases these queues before the next batch, so that processors apply backpressure to producers. Leaves those
     /// with a slow plugin to the background.
     pub(super) async fn release_now(&self, topics: QueuesByTopic, releases: &mut PendingReleases) {
@@ -242,15 +270,9 @@ impl PipelineState {
         self.start_steps_from_memory(&mut releases.background);
         let mut parts = 0;
         while parts < PARTS_PER_RELEASE
-            && let ready @ [_, ..] = &*releases.ready_topics()
+            && let Some(key) = releases.next_topic()
         {
-            for key in ready {
-                if parts == PARTS_PER_RELEASE {
-                    break;
-                }
-                releases.last_topic = Some(key.clone());
-                parts += usize::from(self.continue_topic(key, releases).await);
-            }
+            parts += usize::from(self.continue_topic(&key, releases).await);
         }
         releases.background.remove_finished_topics(|key| releases.topics.contains_key(key));
     }
@@ -270,7 +292,7 @@ impl PipelineState {
         if is_slow {
             let pipeline = self.clone();
             releases.background.start(key.clone(), selected.len(), async move {
-                Some(pipeline.release_batch(&topic, &selected, false).await)
+                StepOutcome::Released(pipeline.release_batch(&topic, &selected, false).await)
             });
         } else {
             releases.apply(key, self.release_batch(&topic, &selected, true).await);

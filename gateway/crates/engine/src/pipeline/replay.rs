@@ -328,10 +328,7 @@ impl ReplayEvaluator {
             }
             if last_held.replace(routed.number) != Some(routed.number) {
                 let remembered = evaluation.remembered.to_store(&routed);
-                let RoutedMessage { request_index, original, route, kind, step, wake_step, .. } = routed;
-                let again =
-                    RoutedMessage { step, wake_step, ..RoutedMessage::new(request_index, original, route, kind) };
-                unfinished.push((again, remembered));
+                unfinished.push((routed.restarted(), remembered));
             }
         }
         if let Some(error) = error {

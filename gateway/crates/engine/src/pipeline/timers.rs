@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tidegate_base::message::{Action, ApiName, Message, RecordRef, Tenant};
 use tokio::time::Instant;
 
-use super::background::{Background, timers_per_step};
+use super::background::{Background, StepOutcome, timers_per_step};
 use super::evaluation::{Evaluation, Transactions};
 use super::overtaking::mark_overtaken_in_batch;
 use super::{PipelineState, RouteOutcome, RoutedMessage};
@@ -78,7 +78,7 @@ impl PipelineState {
                 for (route, state, ready) in timers {
                     pipeline.wake_sources(&route, &state, &ready, false).await;
                 }
-                None
+                StepOutcome::Timers
             });
         }
         Instant::now() + Duration::from_secs(1) * per_tick / per_second

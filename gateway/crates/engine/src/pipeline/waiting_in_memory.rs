@@ -1,7 +1,8 @@
-//! The messages of a non-persistent topic that wait for a slow plugin. Such a topic stores nothing, so they wait in
-//! memory, up to its quota. Beyond that the oldest are lost, as they are for a consumer that reads too slowly.
+//! The messages of a non-persistent topic that wait for a plugin that is slow, suspended or loading. Such a topic stores
+//! nothing, so they wait in memory, up to its quota. Beyond that the oldest are lost, as they are for a consumer that
+//! reads too slowly.
 //!
-//! The same holds for a topic that is only watched.
+//! The messages of a topic that is only watched wait here too, but only for a slow plugin.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use std::sync::Arc;
 use tidegate_base::telemetry::messages_dropped;
 use tokio::sync::oneshot;
 
-use super::background::Background;
+use super::background::{Background, StepOutcome};
 use super::evaluation::{Evaluation, Transactions};
 use super::memory_queue::{MemoryQueue, WaitingMessage};
 use super::{MAX_BATCH_BYTES, PipelineState, QueuedRequest, RouteOutcome, RoutedMessage};
@@ -34,31 +35,36 @@ impl PipelineState {
         requests: &mut [QueuedRequest],
         evaluation: &mut Evaluation,
     ) -> Vec<UncommittedMessages> {
-        let is_unstored = |routed: &mut RoutedMessage| {
-            // With `pass`, a message of a non-persistent topic can have an error and still wait behind another one.
-            routed.outcome == RouteOutcome::Held
-                && (routed.route.topic.non_persistent || (routed.is_only_watched && routed.error().is_none()))
+        let must_wait = |routed: &RoutedMessage| {
+            if routed.is_only_watched { routed.error().is_none() } else { routed.route.topic.non_persistent }
         };
         let mut by_request: BTreeMap<usize, Vec<WaitingMessage>> = BTreeMap::new();
-        for held in evaluation.routed.extract_if(.., is_unstored) {
-            let results = evaluation.remembered.to_store(&held);
-            let RoutedMessage { request_index, original, route, kind, step, is_notification, is_only_watched, .. } =
-                held;
-            let arrived_ms = Some(self.topics.now_ms());
-            let routed = RoutedMessage {
-                step,
-                is_notification,
-                is_only_watched,
-                arrived_ms,
-                ..RoutedMessage::new(0, original, route, kind)
-            };
-            by_request.entry(request_index).or_default().push(WaitingMessage(routed, results));
+        for message in self.take_held(evaluation, must_wait) {
+            by_request.entry(message.0.request_index).or_default().push(message);
         }
         let intercept = |(index, messages): (usize, _)| {
             let (sender, outcome) = oneshot::channel();
             UncommittedMessages { messages, outcome, reply: std::mem::replace(&mut requests[index].reply, sender) }
         };
         by_request.into_iter().map(intercept).collect()
+    }
+
+    /// Takes the held messages for which `must_wait` returns true out of an evaluation.
+    fn take_held(
+        &self,
+        evaluation: &mut Evaluation,
+        must_wait: impl Fn(&RoutedMessage) -> bool,
+    ) -> Vec<WaitingMessage> {
+        let Evaluation { routed, remembered, .. } = evaluation;
+        let to_waiting = |held: RoutedMessage| {
+            let results = remembered.to_store(&held);
+            let arrived_ms = held.arrived_ms.or_else(|| Some(self.topics.now_ms()));
+            WaitingMessage(RoutedMessage { arrived_ms, ..held.restarted() }, results)
+        };
+        routed
+            .extract_if(.., |routed| routed.outcome == RouteOutcome::Held && must_wait(routed))
+            .map(to_waiting)
+            .collect()
     }
 
     /// Waits for the outcome of each request, and queues the messages of those that have succeeded.
@@ -87,7 +93,7 @@ impl PipelineState {
 
     /// Starts a step for each non-persistent topic that has waiting messages and is not busy.
     pub(super) fn start_steps_from_memory(self: &Arc<Self>, background: &mut Background) {
-        let waiting = background.topics.iter().filter(|(_, topic)| !topic.in_memory.is_empty());
+        let waiting = background.topics.iter().filter(|(_, topic)| topic.in_memory.is_ready());
         let ready: Vec<Arc<TopicKey>> =
             waiting.map(|(key, _)| key).filter(|key| !background.is_busy(key)).cloned().collect();
         for key in ready {
@@ -97,9 +103,11 @@ impl PipelineState {
             background.start(key, evaluation.routed.len(), async move {
                 pipeline.run_filters(&mut evaluation).await;
                 pipeline.run_transforms(&mut evaluation).await;
-                // A message is only held again while the gateway stops, which a non-persistent topic does not survive.
-                pipeline.commit_results(evaluation).await;
-                None
+                let blocked = pipeline.take_held(&mut evaluation, |routed| !routed.is_only_watched);
+                if !evaluation.routed.is_empty() || evaluation.transactions.has_writes() {
+                    pipeline.commit_results(evaluation).await;
+                }
+                StepOutcome::Blocked(blocked)
             });
         }
     }
@@ -107,11 +115,18 @@ impl PipelineState {
     fn next_evaluation(&self, queue: &mut MemoryQueue, max_messages: usize) -> Evaluation {
         let mut routed = Vec::new();
         let mut stored = Vec::new();
-        let bytes_before = queue.bytes();
+        let mut bytes = 0;
+        queue.unblock_if_due();
         while routed.len() < max_messages
-            && bytes_before - queue.bytes() < MAX_BATCH_BYTES
-            && let Some(WaitingMessage(mut message, results)) = queue.pop()
+            && bytes < MAX_BATCH_BYTES
+            && let Some(waiting) = queue.pop()
         {
+            bytes += waiting.bytes();
+            let WaitingMessage(mut message, results) = waiting;
+            if !message.is_only_watched && self.topics.get_including_idle(&message.route.topic).is_none() {
+                // The topic has ended with its last consumer.
+                continue;
+            }
             let Some(route) = self.routes.get(&message.original.tenant, message.route.id) else { continue };
             if route.filters != message.route.filters {
                 message.step = 0;

@@ -55,6 +55,12 @@ impl PluginUsage {
         by_kind.filter(|(kind, _)| is_from_call(kind)).map(|(_, count)| count).sum()
     }
 
+    /// The average CPU time for one message.
+    #[must_use]
+    pub fn cpu_time_per_message(&self) -> Duration {
+        self.cpu_time.div_f64(self.messages.max(1) as f64)
+    }
+
     pub(crate) fn add(&mut self, other: &Self) {
         self.calls += other.calls;
         self.instances += other.instances;

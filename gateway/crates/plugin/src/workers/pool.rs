@@ -56,7 +56,7 @@ pub(crate) struct WorkerPool {
     caller: Arc<PluginCaller>,
     /// One queue per worker. The second half are the workers for slow uses.
     queues: Vec<Arc<WorkerQueue>>,
-    /// Instances are assigned to this many of the first workers of a half.
+    /// The number of workers in each half of `queues` that instances are assigned to. The rest only help decoders.
     assignable_workers: usize,
     /// The queue of the trial thread, which validates settings and runs samples. A guest that hangs there does not
     /// delay live messages.
@@ -315,9 +315,9 @@ impl WorkerPool {
             let fault = match admit(&self.caller.limits, &pending.instance, pending.batch.messages()) {
                 Admission::Fail(count, fault) if count == messages => fault,
                 _ => {
-                    let workers = self.workers(pending.instance.is_slow());
-                    let chosen = pending.worker.filter(|worker| workers.contains(worker));
-                    let own = || self.worker_index(&pending.instance, workers.start > 0);
+                    let is_slow = pending.instance.is_slow();
+                    let chosen = pending.worker.filter(|worker| self.workers(is_slow).contains(worker));
+                    let own = || self.worker_index(&pending.instance, is_slow);
                     by_worker[chosen.unwrap_or_else(own)].push(pending);
                     continue;
                 }

@@ -82,10 +82,9 @@ fn find_problem(app: &AdminState, plugin_use: &PluginUse, shortages: &[MemorySho
 fn find_delay(plugin_use: &PluginUse, topics: &[TopicStatistics]) -> Option<(Condition, String)> {
     let subscription = plugin_use.item().route_id().filter(|_| plugin_use.is_slow())?;
     let held = topics.iter().find_map(|topic| topic.held.get(&subscription)).filter(|held| held.is_waiting)?;
-    let usage = plugin_use.usage();
     let text = format!(
         "takes {:.1} ms for a message, and is behind by {} and {}",
-        usage.cpu_time.as_secs_f64() * 1000.0 / usage.messages.max(1) as f64,
+        plugin_use.usage().cpu_time_per_message().as_secs_f64() * 1000.0,
         pluralize(usize::try_from(held.messages).unwrap_or(usize::MAX), "message"),
         timestamps::format_duration(held.oldest_age_ms? / 1000)
     );
