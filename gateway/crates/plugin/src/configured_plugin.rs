@@ -16,6 +16,7 @@ use super::faults::usage_and_failures::UsageCounters;
 use super::memory::reservation::{MemoryNeed, Reservation};
 use super::model::settable::{CommandSupport, Settable};
 use super::model::source_key::SourceKey;
+use super::sandbox::guest::MAX_START_DELAY;
 use super::sandbox::instance_cache::StatefulPermit;
 use super::uses::registry::UseLease;
 use super::uses::shared_call::SharedCall;
@@ -206,8 +207,12 @@ impl PluginInstance {
         if !self.is_slow() && Pace::is_quick(cpu_time, messages.len()) {
             return;
         }
-        for (run, uses) in self.by_uses(messages) {
-            let share = cpu_time.mul_f64(run.len() as f64 / messages.len() as f64);
+        // A guest that takes one message at a time starts its last one early, so the rest of the time is that one's.
+        let spread = if self.0.takes_batches { cpu_time } else { cpu_time.min(MAX_START_DELAY) };
+        let mut runs = self.by_uses(messages).peekable();
+        while let Some((run, uses)) = runs.next() {
+            let rest = if runs.peek().is_none() { cpu_time - spread } else { Duration::ZERO };
+            let share = spread.mul_f64(run.len() as f64 / messages.len() as f64) + rest;
             for plugin_use in uses {
                 plugin_use.pace.record(share, run.len(), now);
                 shared.is_slow.fetch_or(plugin_use.is_slow(), Relaxed);

@@ -61,6 +61,25 @@ async fn a_shared_call_counts_a_fault_only_for_the_uses_of_its_message() {
 }
 
 #[tokio::test]
+async fn a_shared_call_makes_only_the_use_of_a_costly_message_slow() {
+    const COSTLY: &str = "({ type }) => { if (type === 'costly') for (let i = 0; i < 2e6; i++); \
+                          while (type === 'loop'); return true }";
+    let plugins = start(&PluginLimits { call_ms: 1_000, ..PluginLimits::default() });
+    let costly = script(&plugins, World::Filter, COSTLY).await.unwrap();
+    for (id, kind) in [(2, "costly"), (3, "loop")] {
+        let good = use_of(&plugins, &costly, "{}", 1.into()).await;
+        let unlucky = use_of(&plugins, &costly, "{}", id.into()).await;
+        // Another use pays for the start of the instance.
+        run_filter(&plugins, &use_of(&plugins, &costly, "{}", 9.into()).await, messages(1)).await;
+        let messages = vec![message("a", "{}"), message(kind, "{}")];
+        let uses = [&good, &unlucky].map(|instance| std::iter::once(instance.plugin_use()));
+        let shared = good.clone().shared_by(messages.iter().zip(uses));
+        run_filter(&plugins, &shared, messages).await;
+        assert!(unlucky.plugin_use().is_slow() && !good.plugin_use().is_slow(), "{kind}");
+    }
+}
+
+#[tokio::test]
 async fn no_instance_carries_data_to_another_audience() {
     let plugins = start(&PluginLimits::default());
     // The alias hides the change from `changes_module_variables`.

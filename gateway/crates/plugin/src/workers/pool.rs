@@ -265,9 +265,15 @@ impl WorkerPool {
         let mut pending: Vec<PendingBatch<C>> = Vec::with_capacity(batches.len());
         for (index, (instance, messages)) in batches.into_iter().enumerate() {
             if let Some(batch) = CallBatch::from_messages(messages) {
-                let worker = workers.get(index).copied();
-                let failed_sources = HashSet::new();
-                pending.push(PendingBatch { index, instance, batch, worker, remaining_bytes, failed_sources });
+                pending.push(PendingBatch {
+                    index,
+                    instance,
+                    batch,
+                    worker: workers.get(index).copied(),
+                    remaining_bytes,
+                    failed_sources: HashSet::new(),
+                    needs_fresh_instance: false,
+                });
             }
         }
         while !pending.is_empty() {

@@ -34,6 +34,8 @@ pub(crate) struct PendingBatch<C: PluginCall> {
     pub(crate) remaining_bytes: usize,
     /// See [`PluginInstance::stopping_failed_sources`].
     pub(crate) failed_sources: HashSet<SourceId>,
+    /// Set if the next message has crashed a used instance. Only a call on a fresh one gives it a result.
+    pub(crate) needs_fresh_instance: bool,
 }
 
 fn buffered_bytes<C: PluginCall>(results: &CallResults<C>) -> usize {
@@ -199,6 +201,14 @@ impl Worker {
         batch_results
     }
 
+    /// Takes a live instance from the cache, or a spare one of the same script.
+    fn take_cached(&mut self, instance: &PluginInstance) -> Option<LiveInstance> {
+        self.cache.take(instance).or_else(|| {
+            let mut spare = self.cache.take_spare(instance)?;
+            spare.reconfigure(instance, self.caller.instantiate_timeout(instance)).then_some(spare)
+        })
+    }
+
     /// Makes calls until `deadline`, but at least one. Stops early if the use has become slow or quick, and has to move
     /// to another worker.
     fn run_batch<C: PluginCall>(
@@ -206,15 +216,12 @@ impl Worker {
         pending: &mut PendingBatch<C>,
         deadline: Instant,
     ) -> BatchResults<C::Output> {
-        let PendingBatch { instance, batch, remaining_bytes, failed_sources, .. } = pending;
+        let PendingBatch { instance, batch, remaining_bytes, failed_sources, needs_fresh_instance, .. } = pending;
         let stopwatch = CpuStopwatch::start_cached();
         let mut call_stopwatch = stopwatch;
         let was_slow = instance.is_slow();
         let stops_failed_sources = instance.2.stops_failed_sources && !instance.0.takes_batches;
-        let mut live = self.cache.take(instance).or_else(|| {
-            let mut spare = self.cache.take_spare(instance)?;
-            spare.reconfigure(instance, self.caller.instantiate_timeout(instance)).then_some(spare)
-        });
+        let mut live = if *needs_fresh_instance { None } else { self.take_cached(instance) };
         let mut per_message = Vec::new();
         let mut has_called = false;
         while let Some(rest) = batch.skip(per_message.len()) {
@@ -240,7 +247,11 @@ impl Worker {
                     plugin_use.pace.mark_slow(now);
                 }
             }
-            instance.record_pace(called, call_stopwatch.elapsed_at(now), now);
+            *needs_fresh_instance = live.is_none() && results.last().is_none_or(Result::is_ok);
+            // The time of a message that has no result yet must not count for the uses of the others.
+            if !*needs_fresh_instance {
+                instance.record_pace(called, call_stopwatch.elapsed_at(now), now);
+            }
             if stops_failed_sources {
                 let failed = next.messages().iter().zip(&results).filter(|(_, result)| result.is_err());
                 failed_sources.extend(failed.map(|(message, _)| message.source().clone()));
