@@ -5,8 +5,8 @@
 
 use super::MASK;
 
-/// A name that contains one of these is that of a secret, wherever it stands.
-const SECRET_PARTS: [&str; 12] = [
+/// A name with one of these words is that of a secret, wherever it stands.
+const SECRET_WORDS: [&str; 12] = [
     "password",
     "passwd",
     "passphrase",
@@ -20,6 +20,9 @@ const SECRET_PARTS: [&str; 12] = [
     "accesskey",
     "privatekey",
 ];
+/// What may follow such a word without a separator, as in `tokens` or `secretkey`.
+const WORD_ENDINGS: [&str; 14] =
+    ["", "s", "b", "base", "code", "data", "hash", "hex", "id", "key", "keys", "string", "text", "value"];
 /// Words that also begin harmless names, such as `authorizationLevel`, and so count only at the end.
 const SECRET_LAST_WORDS: [&str; 4] = ["authorization", "cookie", "pwd", "psk"];
 /// Words that count in parameters and headers.
@@ -35,9 +38,16 @@ const MAX_NAME_DIGITS: usize = 3;
 const MIN_NAME_LETTERS: usize = 5;
 
 /// Whether a field of any JSON document holds a secret, ignoring case and punctuation.
+///
+/// Only the end of a word counts, so `dbpassword` is a secret, and `secretariat` is not.
 pub fn is_secret_name(name: &str) -> bool {
-    let letters: String = name.chars().filter(char::is_ascii_alphabetic).map(|it| it.to_ascii_lowercase()).collect();
-    SECRET_PARTS.iter().any(|part| letters.contains(part))
+    // The words are joined, because a separator can split one, as in `api_key`.
+    let mut letters = String::new();
+    words(name).iter().any(|word| {
+        letters.push_str(word);
+        let mut stems = WORD_ENDINGS.iter().filter_map(|ending| letters.strip_suffix(*ending));
+        stems.any(|stem| SECRET_WORDS.iter().any(|secret| stem.ends_with(*secret)))
+    })
 }
 
 /// Whether the text of a plugin's setting, or of a field in a message's body, is a secret.
@@ -89,16 +99,19 @@ fn is_field_name(word: &str) -> bool {
     number.len() <= MAX_NAME_DIGITS && lowercase_runs.any(|run| run.len() >= MIN_NAME_LETTERS)
 }
 
-/// Splits `X-Api-Key` or `apiKey` into words in lower case.
+/// Splits `X-Api-Key`, `apiKey` or `APIKey` into words in lower case.
 fn words(name: &str) -> Vec<String> {
     let mut spaced = String::new();
-    let mut follows_lowercase = false;
-    for char in name.chars() {
-        if follows_lowercase && char.is_ascii_uppercase() {
+    let mut previous = ' ';
+    let mut chars = name.chars().peekable();
+    while let Some(char) = chars.next() {
+        let ends_acronym = previous.is_uppercase() && chars.peek().is_some_and(|next| next.is_lowercase());
+        if char.is_uppercase() && (previous.is_lowercase() || ends_acronym) {
             spaced.push(' ');
         }
-        spaced.push(if char.is_ascii_alphabetic() { char.to_ascii_lowercase() } else { ' ' });
-        follows_lowercase = char.is_ascii_lowercase();
+        // Scripts without case have no spaces either, so their letters separate words.
+        spaced.push(if char.is_lowercase() || char.is_uppercase() { char.to_ascii_lowercase() } else { ' ' });
+        previous = char;
     }
     spaced.split_whitespace().map(str::to_owned).collect()
 }

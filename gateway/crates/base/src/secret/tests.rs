@@ -86,6 +86,20 @@ fn a_key_that_names_a_field_is_no_secret() {
     }
 }
 
+#[test]
+fn only_whole_words_mark_a_secret() {
+    let is_masked = |name: &str| settings::mask(&format!(r#"{{"rooms":{{"{name}":"A1"}}}}"#)).contains("***");
+    let secrets = "apikey APIKey x-api-key clientSecret clientsecret db_password DBPASSWORD passWord2 secretkey tokens \
+                   TOKENPrimary secretAccessKey NwkSKey credentials 数据库password设置";
+    for name in secrets.split(' ') {
+        assert!(is_masked(name), "{name}");
+    }
+    for name in ["secretariat", "Secretary", "SECRETARIAT", "secretário", "tokenizer", "passwordless", "accessKeypad"]
+    {
+        assert!(!is_masked(name), "{name}");
+    }
+}
+
 proptest! {
     #[test]
     fn any_masked_text_comes_back(written in r#"(://|:|@|/|\?|&|=|"|\\| |p|key|token|ä|\{|\}|-----BEGIN PRIVATE KEY-----|-----END){0,24}"#) {
