@@ -11,7 +11,7 @@ use super::{
 use crate::delivery::named_subscriptions::{assert_fails, succeed};
 use crate::delivery::plain_consumers::{connect, named_device, reply};
 use crate::devices::inputs::create_input;
-use crate::harness::{Gateway, Mqtt5Login, SeededRng};
+use crate::harness::{Gateway, Mqtt5Login, PASSWORD, SeededRng};
 use crate::storage::history::{HOUR_MS, compact, days_ago, post_all, reading, time_text};
 
 /// Its result depends on every earlier message of the device, and on a key that all devices share.
@@ -269,6 +269,11 @@ async fn a_fault_stops_the_replay_only_under_hold_and_quarantines_nothing() {
     for reason in [cause.as_str(), r"too\nhigh", "after 3 messages"] {
         assert_fails(&gateway, "listen --subscription hot --from -7d", reason);
     }
+    // A mere reader of the queue learns how to go on, but not what the plugin has said.
+    gateway.add_user("edge", "ann", "ROLE_TIDEGATE_NOTIFICATION_READ,ROLE_MEASUREMENT_READ,ROLE_EVENT_READ").await;
+    let shown = gateway.get(&stream_path("from=7d")).user("ann", PASSWORD).await.expect(200).text();
+    assert!(shown.contains("see the reason. Correct the plugin, and replay the rest from 2"), "{shown}");
+    assert!(!shown.contains("high"), "{shown}");
 
     succeed(&gateway, "subscription update hot --on-fault drop");
     let (messages, status) = stream(&gateway, "from=7d").await;

@@ -8,6 +8,7 @@ use tidegate_base::message::Tenant;
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_engine::backlog::{ReplayedMessage, TopicMessage};
 use tidegate_engine::pipeline::{EvaluationError, ReplayEvaluator, ReplayPurpose, ReplayResult};
+use tidegate_engine::redaction::HIDDEN_REASON;
 use tidegate_engine::writer::WriteError;
 use tidegate_plugin::SourceDirectory as _;
 use tidegate_server::http::caller::Caller;
@@ -55,6 +56,7 @@ pub struct Replay {
     end_ms: i64,
     batch_records: usize,
     pub(super) progress: Progress,
+    hides_plugin_errors: bool,
 }
 
 /// Why a step has ended early.
@@ -117,8 +119,15 @@ impl Replay {
                 end_ms,
                 batch_records: FIRST_BATCH_RECORDS,
                 progress,
+                hides_plugin_errors: false,
             }))
         })
+    }
+
+    /// Keeps the errors of plugins out of the status. They can quote settings and state, which not every reader of a
+    /// queue may see.
+    pub fn hide_plugin_errors(&mut self) {
+        self.hides_plugin_errors = true;
     }
 
     /// Makes the next steps read a round of a refill, from the position of the progress on.
@@ -294,14 +303,15 @@ impl Replay {
                 self.status().reached
             ));
         };
-        let address = self.app.inventory.external_id(&self.caller.principal.tenant, device.as_str());
-        StepError::Permanent(format!(
-            "The plugin {plugin} failed for the device {} at {}: {fault}. Correct the plugin, and replay the rest \
-             from {}.",
-            address.unwrap_or_else(|| format!("id:{device}")),
-            format_ms(time_ms),
-            self.spec.restart_time(time_ms)
-        ))
+        let cause = if self.hides_plugin_errors {
+            format!("A plugin failed at {}: {HIDDEN_REASON}", format_ms(time_ms))
+        } else {
+            let address = self.app.inventory.external_id(&self.caller.principal.tenant, device.as_str());
+            let address = address.unwrap_or_else(|| format!("id:{device}"));
+            format!("The plugin {plugin} failed for the device {address} at {}: {fault}", format_ms(time_ms))
+        };
+        let restart = self.spec.restart_time(time_ms);
+        StepError::Permanent(format!("{cause}. Correct the plugin, and replay the rest from {restart}."))
     }
 
     fn damage_notices(&self) -> Vec<String> {

@@ -24,7 +24,6 @@ use tidegate_core::replay::{
 };
 use tidegate_engine::delivery::ClaimedMessage;
 use tidegate_engine::output::plain_message::PlainMessage;
-use tidegate_engine::redaction::HIDDEN_REASON;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::write_json;
 use tidegate_server::http::keep_alive::EndlessResponse;
@@ -96,12 +95,15 @@ async fn get(
     let sees_errors =
         spec.subscriptions.iter().all(|id| DataOwner::Subscription(*id).may_read(&app, &caller.principal));
     let progress = Progress::new(&spec);
-    let replay = Replay::open(&app.core, &topic.tenant, Arc::new(spec), progress).await?;
+    let mut replay = Replay::open(&app.core, &topic.tenant, Arc::new(spec), progress).await?;
+    if !sees_errors {
+        replay.hide_plugin_errors();
+    }
     let mut first = Vec::new();
     let status = replay.status();
     write_status(status.clone(), &mut first);
     let step = replay.step(PART_LIMITS);
-    let parts = ResponseParts { app, tenant: topic.tenant.clone(), status, step, sees_errors, _permit: permit };
+    let parts = ResponseParts { app, tenant: topic.tenant.clone(), status, step, _permit: permit };
     let rest = stream::unfold(Some(parts), |parts| async { Some(parts?.next().await) });
     let body = stream::iter([first]).chain(rest).map(|part| Ok::<_, !>(Bytes::from(part)));
     let mut response = EndlessResponse::with_body(Body::from_stream(body));
@@ -116,8 +118,6 @@ struct ResponseParts {
     /// The status after the parts so far.
     status: ReplayStatus,
     step: RunningStep,
-    /// A plugin's error can quote its settings and state, which a reader of the queue may not see.
-    sees_errors: bool,
     _permit: StreamPermit,
 }
 
@@ -129,9 +129,6 @@ impl ResponseParts {
             self.status.error = Some(format!("The replay has ended at {}: {error}", self.status.reached));
             Vec::new()
         });
-        if !self.sees_errors && self.status.error.is_some() {
-            self.status.error = Some(format!("The replay has ended at {}: {HIDDEN_REASON}", self.status.reached));
-        }
         write_status(self.status.clone(), &mut lines);
         (lines, (self.status.state == ReplayPhase::Running).then_some(self))
     }
