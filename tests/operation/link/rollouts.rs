@@ -281,6 +281,32 @@ async fn an_old_fault_of_a_plugin_does_not_excuse_a_revision_with_bad_settings()
 }
 
 #[tokio::test]
+async fn an_old_fault_of_a_built_in_plugin_excuses_only_the_same_settings() {
+    let centre = Gateway::start().await;
+    let mut north = Site::managed(&centre, "north", Gateway::builder()).await;
+    let endpoint = MockEndpoint::start().await;
+    fs::write(centre.path("rooms.csv"), "id,room\nother,hall\n").unwrap();
+    let source = |threshold: u32, into: &str| {
+        let hook = format!("[tables.rooms]\nfile = 'rooms.csv'\n[outputs.hook]\nuri = '{}'", endpoint.url("/"));
+        let lookup =
+            format!("{{ plugin = 'lookup', settings = {{ table = 'rooms', into = '{into}', missing = 'fail' }} }}");
+        format!("{}{hook}\nonFault = 'drop'\ntransforms = [{lookup}]", with_threshold(threshold))
+    };
+    cli(&centre, &create(&centre, &source(90, "a"), "--trial 0 --wait")).await;
+    north.publish(json!({"Count": 1})).await;
+    north.gateway.wait_for_status("plugins", "faulty").await;
+    cli(&centre, &create(&centre, &source(80, "a"), "--trial 1s --wait")).await;
+
+    cli(&centre, &create(&centre, &source(80, "b"), "--trial 10m")).await;
+    wait_for_site(&centre, "north", json!({"state": "trial"})).await;
+    eventually("the trial fails", async || {
+        north.publish(json!({"Count": 2})).await;
+        (centre.get(ROLLOUT).await.json()["sites"]["north"]["state"] == "failed").then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_revision_that_does_not_fit_changes_nothing_and_the_centre_shows_the_line() {
     let centre = Gateway::start().await;
     let north = Site::managed(&centre, "north", Gateway::builder()).await;

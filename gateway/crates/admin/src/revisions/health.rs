@@ -17,6 +17,7 @@ use super::state::Trial;
 use crate::AdminState;
 use crate::api::topics::monitored_statistics;
 use crate::monitoring::endpoint_health::EndpointHealth;
+use crate::monitoring::plugin_uses::{has_failed, problem_name};
 use crate::monitoring::status::{ProblemViewer, problem_sentence, tenant_problems};
 use crate::site_file::ItemKind;
 use crate::site_file::revision_steps::{ItemName, ItemNames};
@@ -28,6 +29,7 @@ const MAX_GRACE: Duration = Duration::from_secs(120);
 const MAX_PLUGIN_GRACE: Duration = Duration::from_secs(5);
 
 /// Something that does not work at the moment.
+#[derive(Clone)]
 pub(super) struct Failure {
     /// The item of the site file. A new one that fails to connect has never worked, so it does not count.
     item: Option<ItemName>,
@@ -109,6 +111,8 @@ fn check_status(app: &AdminState) -> Failures {
     let tenant = Tenant::from(DEFAULT_TENANT);
     let topics = monitored_statistics(app, Some(&tenant));
     let endpoints = EndpointHealth::collect(app, &topics);
+    let mut failed_uses = app.plugins.uses(Some(&tenant));
+    failed_uses.retain(|plugin_use| has_failed(plugin_use));
     let mut failures = Failures::new();
     for problem in tenant_problems(app, &tenant, ProblemViewer::Administrator, None, &topics, &endpoints) {
         let Subject::Item(kind, name) = &problem.subject else { continue };
@@ -131,7 +135,18 @@ fn check_status(app: &AdminState) -> Failures {
         };
         let sentence = problem_sentence(&problem.subject, "", problem.condition);
         let failure = Failure { item, is_plugin_fault, sentence, cause: problem.description };
-        failures.entry(format!("{} {}", problem.subject, problem.condition)).or_insert(failure);
+        let key = format!("{} {}", problem.subject, problem.condition);
+        if *kind != problems::ItemKind::Plugin {
+            failures.entry(key).or_insert(failure);
+            continue;
+        }
+        // The name lacks the settings, and a failure under earlier ones must not excuse those of a revision.
+        for plugin_use in &failed_uses {
+            if problem_name(app, plugin_use).as_ref() == Some(name) {
+                let key = format!("{key} {:08x}", plugin_use.key().fingerprint);
+                failures.entry(key).or_insert_with(|| failure.clone());
+            }
+        }
     }
     failures
 }

@@ -15,7 +15,7 @@ use super::display_names::DisplayNames;
 use super::pluralize;
 use super::section::StatusProblem;
 use crate::AdminState;
-use crate::monitoring::plugin_uses::describe;
+use crate::monitoring::plugin_uses::problem_name;
 
 /// One broken plugin can have thousands of uses, and each problem can become an alarm.
 const MAX_PROBLEMS_PER_TENANT: usize = 20;
@@ -45,7 +45,7 @@ pub(super) fn check_plugins(
     let shown = by_tenant.flat_map(|findings| findings.iter().take(MAX_PROBLEMS_PER_TENANT));
     let problems = shown.filter_map(|(plugin_use, (condition, text))| {
         let plugin = plugin_use.plugin();
-        let name = format!("{plugin} in {}", describe(app, plugin_use)?);
+        let name = problem_name(app, plugin_use)?;
         let of_tenant = names.of_tenant(plugin_use.tenant());
         let description = format!("{name}{of_tenant} {text}; see `tidegate plugin logs {}`", plugin.name);
         Some(StatusProblem::about(Subject::item(ItemKind::Plugin, &name), &of_tenant, *condition, description))
