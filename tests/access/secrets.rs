@@ -8,7 +8,7 @@ use super::read_only::CONFIG;
 use crate::compatibility::ngsi;
 use crate::cumulocity::uplink::{create, text};
 use crate::devices::inputs::{create_input, upload_script};
-use crate::harness::{Gateway, MockEndpoint, TestCa};
+use crate::harness::{Gateway, MockEndpoint, PASSWORD, TestCa};
 
 const SECRET: &str = "s3cret-0123";
 const SITE: &str = "/tidegate/v1/site";
@@ -95,6 +95,42 @@ async fn no_response_shows_them_and_an_edit_or_an_export_keeps_them() {
     let printed = String::from_utf8([applied.stdout, applied.stderr].concat()).unwrap();
     assert!(applied.status.success() && printed.contains("no changes"), "{printed}");
     assert_hidden(&gateway.stderr());
+}
+
+#[tokio::test]
+async fn a_trial_gets_a_stored_secret_only_for_a_user_who_may_change_the_item() {
+    let gateway = Gateway::with_config(CONFIG).await;
+    let endpoint = MockEndpoint::start().await;
+    create_items(&gateway, &endpoint).await;
+    let roles = "ROLE_TIDEGATE_PLUGIN_ADMIN,ROLE_NOTIFICATION_2_ADMIN,ROLE_TIDEGATE_INPUT_ADMIN,\
+                 ROLE_TIDEGATE_RULE_ADMIN,ROLE_MEASUREMENT_READ";
+    gateway.add_user("edge", "ann", roles).await;
+    let archive = json!({"uri": "stream:archive/all", "subscription": "all"});
+    gateway.put(SITE, &json!({"streams": {"archive": {}}, "outputs": {"archive": archive}})).await.expect(200);
+    upload_script(&gateway, "driver&world=driver", "export function onData() {}").await.expect(201);
+    let driver = json!({"plugin": "driver", "settings": {"apiKey": SECRET}});
+    create_input(&gateway, "plc", &json!({"enabled": false, "connect": "tcp://127.0.0.1:502", "driver": driver})).await;
+
+    let script = "(message, settings) => ({ key: settings.apiKey })";
+    let of_step = |subscription: &str, key: &str| {
+        let trial = json!({"script": script, "world": "transform", "subscription": subscription, "place": "filters[0]",
+            "settings": {"apiKey": key}, "messages": [{"body": {}}]});
+        gateway.post("/tidegate/v1/script-trials", &trial)
+    };
+    assert!(of_step("influx", "***").user("ann", PASSWORD).await.expect(200).text().contains(SECRET));
+    assert!(of_step("all", "***").await.expect(200).text().contains(SECRET));
+    of_step("all", "***").user("ann", PASSWORD).await.expect_error(403, "ROLE_TIDEGATE_STREAM_DATA");
+    of_step("all", "own").user("ann", PASSWORD).await.expect(200);
+
+    let of_input = json!({"script": "export function onMessage() { return []; }", "world": "decoder", "input": "plc"});
+    let of_input = || gateway.post("/tidegate/v1/script-trials", &of_input);
+    of_input().user("ann", PASSWORD).await.expect_error(403, "ROLE_TIDEGATE_OPERATOR");
+    of_input().await.expect(200);
+
+    let plugin = json!({"plugin": "rule", "settings": {"apiKey": "***"}});
+    let rule = json!({"values": {"t": "hall/t"}, "actions": {"note": {"event": "warm"}}, "plugin": plugin});
+    let of_rule = gateway.post("/tidegate/v1/rule-trials", &json!({"name": "note", "rule": rule}));
+    of_rule.user("ann", PASSWORD).await.expect_error(403, "ROLE_EVENT_ADMIN");
 }
 
 #[tokio::test]

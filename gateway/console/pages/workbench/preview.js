@@ -64,9 +64,9 @@ export function createPreview({ target, draft, signal, onProblems, remedies, onE
   async function tryDraft() {
     await updateSamples();
     if (!canTry) return undefined;
-    const { deployed, input, world } = target;
+    const { deployed, input, secrets, world } = target;
     if (deployed) {
-      const context = { topic: input?.topic, input: input?.name };
+      const context = { topic: input?.topic, input: input?.name, secrets };
       baseline ??= await runTrial(deployed, samples, context, signal).catch((error) => {
         // A deployed version that no longer starts must not keep the user from fixing it.
         if (error.status !== 422) throw error;
@@ -75,7 +75,7 @@ export function createPreview({ target, draft, signal, onProblems, remedies, onE
     }
     const { plugin, version, script, settings: text } = draft.codes[draft.choice];
     const code = { settings: parseSettings(text), ...(script === undefined ? { plugin, version } : { script, world }) };
-    return runTrial(code, samples, { topic: draft.fields.filter, input: input?.name }, signal);
+    return runTrial(code, samples, { topic: draft.fields.filter, input: input?.name, secrets }, signal);
   }
 
   /** Tries the draft as it is now, and resolves when the results are shown. */

@@ -56,7 +56,7 @@ export async function inputSamples(input, filter, signal) {
 /**
  * The newest stored objects that a subscription or an output selects, as they leave its earlier steps.
  * @param {any} selector
- * @param {PluginUse[]} earlierSteps
+ * @param {{use: PluginUse, place: string}[]} earlierSteps
  * @param {AbortSignal} signal
  * @returns {Promise<Sample[]>}
  */
@@ -73,8 +73,8 @@ export async function selectorSamples(selector, earlierSteps, signal) {
   let samples = results
     .filter(({ message }) => !types || types.includes(message.type))
     .map(({ message: { api, action, source, body } }) => ({ message: { api, action, source, body } }));
-  for (const step of earlierSteps) {
-    const trial = await runTrial(step, samples, {}, signal);
+  for (const { use, place } of earlierSteps) {
+    const trial = await runTrial(use, samples, { secrets: { subscription: selector.id, place } }, signal);
     const outputs = [...trial.results].flatMap(([{ message }, { verdict, body, messages = [] }]) =>
       verdict === "pass" ? [message] : verdict === "shaped" ? [{ ...message, body }] : messages);
     samples = [...outputs, ...trial.timers.flatMap(({ messages = [] }) => messages)]

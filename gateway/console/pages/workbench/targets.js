@@ -15,7 +15,7 @@ import { brokerSamples, inputSamples, selectorSamples } from "./samples.js";
 
 /** @import { Child } from "../../lib/dom.js" */
 /** @import { PluginUse } from "../../lib/plugins.js" */
-/** @import { Sample } from "./trials.js" */
+/** @import { Sample, SecretSource } from "./trials.js" */
 
 /**
  * @typedef {{name?: string, filter?: string, onFault?: string}} InputFields What the user can edit in an input.
@@ -34,6 +34,7 @@ import { brokerSamples, inputSamples, selectorSamples } from "./samples.js";
  * @property {string} [url] The API path below which the canary is.
  * @property {string} [place] The position in a subscription.
  * @property {any} [input]
+ * @property {SecretSource} [secrets]
  * @property {(fields: InputFields) => Promise<Sample[]>} loadSamples
  * @property {() => Promise<{heldMessages: number, lastFault?: any, decoded?: number}>} [loadStatus]
  * @property {(fields: InputFields) => Promise<unknown>} [check] Fails if `apply` must not be tried.
@@ -140,6 +141,7 @@ export async function inputTarget(name, signal) {
     deployed: input[world],
     url,
     input,
+    secrets: { input: name },
     loadSamples: ({ filter = input.topic }) => inputSamples(input, filter, signal),
     loadStatus: async () => (await get(url, {}, signal)).status,
     check: loadUnchanged,
@@ -201,7 +203,8 @@ export async function selectorTarget(key, step, plugins, signal) {
     deployed: current?.use,
     url,
     place: current?.place,
-    loadSamples: () => selectorSamples(selector, earlier.map(({ use }) => use), signal),
+    secrets: current && { subscription: selector.id, place: current.place },
+    loadSamples: () => selectorSamples(selector, earlier, signal),
     async loadStatus() {
       /** @type {{heldMessages: number, plugins: any[]}} */
       const { heldMessages, plugins } = await get(`${url}/usage`, {}, signal);
@@ -256,6 +259,7 @@ export async function pluginTarget(name, signal) {
     fields: plugin.world === "decoder" ? { filter: user?.fields.filter ?? "#" } : {},
     scriptName: name,
     initial: { plugin: name, version: plugin.versions.at(-1)?.version, settings: user?.deployed?.settings },
+    secrets: user?.secrets,
     loadSamples: async (fields) =>
       user?.loadSamples(fields) ?? brokerSamples(fields.filter ?? "", signal),
   };

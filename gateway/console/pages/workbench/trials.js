@@ -12,6 +12,9 @@ import { matchesFilter } from "../../lib/mqtt.js";
  * @property {string} [deviceName]
  * @property {boolean} [isPasted]
  *
+ * @typedef {{input?: string, subscription?: string, place?: string}} SecretSource The stored settings that `***`
+ *   refers to.
+ *
  * @typedef {object} Trial
  * @property {Map<Sample, any>} results
  * @property {any[]} timers
@@ -23,13 +26,16 @@ import { matchesFilter } from "../../lib/mqtt.js";
  * Runs a script or a plugin on samples. For a decoder, `topic` is the filter, and other samples are left out.
  * @param {PluginUse | {script: string, world: string, settings: any}} code
  * @param {Sample[]} samples
- * @param {{topic?: string, input?: string}} context
+ * @param {{topic?: string, input?: string, secrets?: SecretSource}} context
  * @param {AbortSignal} signal
  * @returns {Promise<Trial>}
  */
-export async function runTrial(code, samples, context, signal) {
+export async function runTrial(code, samples, { secrets, ...context }, signal) {
   const selected = samples.filter(({ message }) => !context.topic || matchesFilter(context.topic, message.topic));
-  const json = { ...context, settings: code.settings ?? {}, messages: selected.map(({ message }) => message) };
+  const settings = code.settings ?? {};
+  // Naming the item needs further roles, which settings without a secret can do without.
+  const source = JSON.stringify(settings).includes("***") ? secrets : undefined;
+  const json = { ...context, ...source, settings, messages: selected.map(({ message }) => message) };
   const { results = [], timers = [], error, truncated, batch } = await ("script" in code
     ? requestExactly("POST", "/tidegate/v1/script-trials", { json: { ...code, ...json }, signal })
     : requestExactly("POST", path`/tidegate/v1/plugins/${code.plugin}/versions/${code.version ?? "latest"}/try`,

@@ -84,7 +84,8 @@ pub(crate) async fn run_try(gateway: &ClientArgs, name: &str, args: TryArgs, jso
         None if world == World::Decoder => Some(raw_samples::read_stdin()?),
         None => Some(read_trial_samples()?),
     };
-    let trial = NewTrial { settings, messages, subscription, last, input, topic: filter, with_bodies: None };
+    let trial =
+        NewTrial { settings, messages, subscription, place: None, last, input, topic: filter, with_bodies: None };
     let path = format!("{}/try", plugin_path(name, Some(version.as_deref().unwrap_or(LATEST))));
     let response = post_for_text(&client, &path, &trial).await?;
     if json {

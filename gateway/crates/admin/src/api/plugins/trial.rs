@@ -25,7 +25,8 @@ use tidegate_core::subscriptions::errors::not_found;
 use tidegate_core::subscriptions::lookup;
 use tidegate_cumulocity::notifications::sample_messages::newest_matching;
 use tidegate_engine::plugin_registry::{EMPTY_SETTINGS, RegistryError};
-use tidegate_engine::subscription_extension::PluginSettings;
+use tidegate_engine::routing_table::SubscriptionRoute;
+use tidegate_engine::subscription_extension::{PluginPosition, PluginSettings};
 use tidegate_plugin::{Plugin, PluginError, TrialRunner, World};
 use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
@@ -47,7 +48,7 @@ use crate::api::inputs::raw_json::{InputMessage, render_raw};
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// The fields of [`NewTrial`].
-const FIELDS: [&str; 7] = ["settings", "messages", "subscription", "last", "withBodies", "input", "topic"];
+const FIELDS: [&str; 8] = ["settings", "messages", "subscription", "place", "last", "withBodies", "input", "topic"];
 /// Limit on the messages in one request.
 const MAX_MESSAGES: u32 = 1000;
 /// How many stored objects to try if the request does not specify `last`.
@@ -80,8 +81,8 @@ pub fn new_permits() -> KeyedSemaphore<Tenant> {
 #[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct NewTrial {
-    /// Passed unchanged to the plugin's `configure` function. Defaults to the settings of `input`, or else to an empty
-    /// object.
+    /// Passed unchanged to the plugin's `configure` function. Defaults to the settings of `input` or `place`, or else to an
+    /// empty object. `***` stands for a secret in those settings, which needs the rights to change their item.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<Value>")]
     pub settings: Option<Box<RawValue>>,
@@ -89,10 +90,13 @@ pub struct NewTrial {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "messages_schema")]
     pub messages: Option<Vec<Box<RawValue>>>,
-    /// An alternative to `messages`: the id or name of the subscription that selects stored objects as input.
+    /// The id or name of a subscription or an output. Without `messages`, it selects stored objects as input.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<Value>", extend("$ref" = "#/components/schemas/Id"))]
     pub subscription: Option<String>,
+    /// The plugin of `subscription` that provides the default for `settings`, such as `filters[0]`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub place: Option<String>,
     /// The maximum number of stored objects that `subscription` selects.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = MAX_MESSAGES), extend("default" = DEFAULT_LAST))]
@@ -204,7 +208,7 @@ impl TrialSpec {
         }
         Ok(Self {
             samples: load_messages(app, caller, fields).await?,
-            settings: fields.get("settings").unwrap_or(EMPTY_SETTINGS).to_owned(),
+            settings: subscription_settings(app, caller, fields)?,
             decoder: DecoderOptions::default(),
             with_bodies,
         })
@@ -276,34 +280,67 @@ async fn load_messages(
 ) -> Result<VecDeque<Sample>, ApiError> {
     reject_fields(fields, &["input", "topic"], "is only for decoders")?;
     match (fields.get("messages"), fields.get("subscription")) {
-        (Some(_), Some(_)) => Err(InvalidInput::new("messages", "cannot be combined with 'subscription'").into()),
+        (Some(_), Some(_)) if fields.get("place").is_none() => {
+            Err(InvalidInput::new("messages", "cannot be combined with 'subscription', unless 'place' is set").into())
+        }
         (None, None) => {
             Err(InvalidInput::new("messages", "is missing; set either 'messages' or 'subscription'").into())
         }
-        (Some(array), None) if fields.get("last").is_none() => {
+        (Some(array), _) if fields.get("last").is_none() => {
             let (tenant, limits) = (&caller.principal.tenant, json_limits(&app.config));
             let parse =
                 |sample: &JsonFields<'_>| Ok(Sample::Message(samples::parse_message(tenant, sample, &limits)?.into()));
             Ok(parse_samples(array, &limits, parse)?)
         }
-        (Some(_), None) => Err(InvalidInput::new("last", "is only for 'subscription'").into()),
+        (Some(_), _) => Err(InvalidInput::new("last", "is only for 'subscription' without 'messages'").into()),
         (None, Some(id)) => {
-            let tenant = &caller.require(Role::Notification2Admin)?.tenant;
-            let id = match json::string(id, "subscription") {
-                Ok(id_or_name) => lookup::find_route(app, tenant, &id_or_name)?.id,
-                Err(_) => parse_id_value(id, "subscription")?,
-            };
-            let subscription = app.subscription_index.get(tenant, id).ok_or_else(not_found)?;
-            DataOwner::Subscription(id).check_read(app, &caller.principal)?;
+            let id = find_route(app, caller, id)?.id;
+            let subscription = app.subscription_index.get(&caller.principal.tenant, id).ok_or_else(not_found)?;
             let last = fields.get("last").map_or(Ok(DEFAULT_LAST), parse_last)?;
             Ok(newest_matching(app, caller, &subscription, last).await?.into_iter().map(Sample::Message).collect())
         }
     }
 }
 
+/// Finds the route that the JSON text of `subscription` names, if the caller may read its data.
+fn find_route(app: &AdminState, caller: &Caller, raw: &str) -> Result<Arc<SubscriptionRoute>, ApiError> {
+    let tenant = &caller.require(Role::Notification2Admin)?.tenant;
+    let route = match json::string(raw, "subscription") {
+        Ok(id_or_name) => lookup::find_route(app, tenant, &id_or_name)?,
+        Err(_) => app.routes.get(tenant, parse_id_value(raw, "subscription")?).ok_or_else(not_found)?,
+    };
+    DataOwner::Subscription(route.id).check_read(app, &caller.principal)?;
+    Ok(route)
+}
+
+/// Returns the settings for a plugin that does not decode.
+fn subscription_settings(app: &AdminState, caller: &Caller, fields: &JsonFields<'_>) -> Result<String, ApiError> {
+    let Some(place) = fields.get("place") else {
+        return Ok(fields.get("settings").unwrap_or(EMPTY_SETTINGS).to_owned());
+    };
+    let invalid = |reason: &str| InvalidInput::new("place", reason);
+    let position = json::string(place, "place")?.parse::<PluginPosition>().map_err(invalid)?;
+    let route = find_route(app, caller, fields.get("subscription").ok_or_else(|| invalid("needs 'subscription'"))?)?;
+    let stored = route.extension.plugin_at(position).ok_or_else(|| invalid("has no plugin in this subscription"))?;
+    let (settings, has_secrets) = restore_secrets(fields, &stored.settings)?;
+    if has_secrets {
+        DataOwner::Subscription(route.id).check_discard(app, &caller.principal)?;
+    }
+    Ok(settings)
+}
+
+/// Returns the request's settings, or else the `stored` ones, and whether they now contain a stored secret. The tried
+/// plugin could reveal that secret, so the user must then have the rights to change the item.
+fn restore_secrets(fields: &JsonFields<'_>, stored: &PluginSettings) -> Result<(String, bool), InvalidInput> {
+    let given = fields.get("settings").map_or_else(|| Ok(stored.masked()), PluginSettings::new)?;
+    let mut settings = given.clone();
+    settings.keep_secrets(Some(stored))?;
+    Ok((settings.as_str().to_owned(), settings != given))
+}
+
 /// Returns what to try a decoder on. An input provides whatever the request omits.
 async fn load_raw_messages(app: &AdminState, caller: &Caller, fields: &JsonFields<'_>) -> Result<TrialSpec, ApiError> {
-    reject_fields(fields, &["subscription", "last"], "is not for decoders; set 'messages' or 'input'")?;
+    reject_fields(fields, &["subscription", "place", "last"], "is not for decoders; set 'messages' or 'input'")?;
     let text = |name| fields.get(name).map(|raw| json::string(raw, name)).transpose();
     let input_name = text("input")?;
     if input_name.is_some() {
@@ -327,12 +364,14 @@ async fn load_raw_messages(app: &AdminState, caller: &Caller, fields: &JsonField
             return Err(InvalidInput::new("messages", "is missing; set either 'messages' or 'input'").into());
         }
     };
-    let default_settings = spec.map_or(EMPTY_SETTINGS, |spec| spec.decoder.settings.as_str());
-    let mut settings = PluginSettings::new(fields.get("settings").unwrap_or(default_settings))?;
-    if let Some(spec) = spec {
-        settings.keep_secrets(Some(&spec.decoder.settings))?;
+    let (settings, has_secrets) = match spec {
+        Some(spec) => restore_secrets(fields, &spec.decoder.settings)?,
+        None => (fields.get("settings").unwrap_or(EMPTY_SETTINGS).to_owned(), false),
+    };
+    if let Some(input) = input.as_ref().filter(|_| has_secrets) {
+        input.check_rights(&caller.principal).await?;
     }
-    Ok(TrialSpec { samples, settings: settings.as_str().to_owned(), decoder, with_bodies: false })
+    Ok(TrialSpec { samples, settings, decoder, with_bodies: false })
 }
 
 fn reject_fields(fields: &JsonFields<'_>, names: &[&str], reason: &str) -> Result<(), InvalidInput> {

@@ -16,10 +16,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_base::json::{InvalidInput, JsonFields};
-use tidegate_base::message::Tenant;
 use tidegate_base::text::suggestion;
 use tidegate_base::{json, spec};
 use tidegate_core::error::ApiError;
+use tidegate_core::gate;
 use tidegate_core::parameters::parse_flag;
 use tidegate_csv::CsvOptions;
 use tidegate_rules::spec::{Rule, RuleSpec, check_name};
@@ -213,7 +213,7 @@ async fn prepare(
         }
         None => app.rules.calendar(tenant),
     };
-    let (mut spec, mut rule) = find_rule(app, tenant, &fields)?;
+    let (mut spec, mut rule) = find_rule(app, principal, &fields)?;
     let completed = UnitResolver::for_request(app, tenant).complete(&mut spec, &mut rule).await?;
     completed.map_err(|error| DocumentError::invalid(error.within("rule")))?;
     rule.enabled = true;
@@ -254,7 +254,8 @@ fn check_fields(fields: &JsonFields<'_>, max_bytes: usize) -> Result<(), Invalid
     Ok(())
 }
 
-fn find_rule(app: &AdminState, tenant: &Tenant, fields: &JsonFields<'_>) -> Result<(RuleSpec, Rule), DocumentError> {
+fn find_rule(app: &AdminState, user: &Principal, fields: &JsonFields<'_>) -> Result<(RuleSpec, Rule), DocumentError> {
+    let tenant = &user.tenant;
     let name = fields.get("name").map(|raw| json::string(raw, "name")).transpose()?;
     let Some(raw) = fields.get("rule") else {
         let name = name.ok_or_else(|| ApiError::unprocessable("Give the `name` of a stored rule, or a `rule`."))?;
@@ -263,6 +264,14 @@ fn find_rule(app: &AdminState, tenant: &Tenant, fields: &JsonFields<'_>) -> Resu
     };
     let name = name.as_deref().unwrap_or("trial");
     check_name(name).map_err(DocumentError::invalid)?;
-    parse_edit(name, raw, app.rules.get(tenant, name).as_deref())
-        .map_err(|error| DocumentError::invalid(error.within("rule")))
+    let stored = app.rules.get(tenant, name);
+    let (edited, rule) =
+        parse_edit(name, raw, stored.as_deref()).map_err(|error| DocumentError::invalid(error.within("rule")))?;
+    // The tried plugin could reveal a secret that has taken the place of `***`.
+    if let Some(stored) = stored
+        && spec::parse::<RuleSpec>(raw)?.plugin != edited.plugin
+    {
+        gate::check_use(app, user, &Rule::new(name, &stored)?.powers())?;
+    }
+    Ok((edited, rule))
 }
