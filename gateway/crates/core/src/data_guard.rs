@@ -111,7 +111,7 @@ pub fn check_history(user: &Principal, api: Api) -> Result<(), AuthError> {
 }
 
 /// Whether the user may see a stored message with this path, such as `/edge/events/1001`, once its owner is readable. An
-/// output that no longer selects the audit log can still hold entries.
+/// output can hold entries of the audit log that it stopped selecting under version 0.5.0, which did not record that.
 pub fn may_read_message(user: &Principal, path: &str) -> bool {
     path.split('/').nth(2) != Some(AUDIT) || check_history(user, Api::Audit).is_ok()
 }
@@ -126,7 +126,7 @@ fn check_contents(app: &App, user: &Principal, topic: &TopicKey) -> Result<(), A
     }
     let output = topic.owning_output().and_then(|name| app.outputs.of_consumer(topic, name));
     match output.and_then(|output| app.subscription_index.get(&topic.tenant, output.id)) {
-        Some(subscription) if subscription.sends_audit_log() => check_history(user, Api::Audit),
+        Some(subscription) if subscription.may_hold_audit_log() => check_history(user, Api::Audit),
         _ => Ok(()),
     }
 }

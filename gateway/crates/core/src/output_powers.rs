@@ -80,9 +80,9 @@ pub fn check_table_change(app: &App, user: &Principal, table: &str) -> Result<()
         let topic = &route.topic;
         powers.extend(powers_of_readers(app, &user.tenant, &topic.name, topic.non_persistent, None));
         let subscription = app.subscription_index.get(&user.tenant, route.id);
-        if subscription.is_some_and(|subscription| subscription.sends_audit_log()) {
+        if subscription.is_some_and(|subscription| subscription.may_hold_audit_log()) {
             let effect =
-                format!("the output '{}', which sends the audit log", topic.owning_output().unwrap_or_default());
+                format!("the output '{}', which may hold the audit log", topic.owning_output().unwrap_or_default());
             powers.push(Power::of_role(effect, Role::TidegateAuditRead));
         }
     }

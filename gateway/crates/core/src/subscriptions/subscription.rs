@@ -62,6 +62,9 @@ pub struct Subscription {
     /// Likewise a copy of [`SubscriptionExtension::include_states`].
     #[serde(default, skip_serializing)]
     pub include_states: bool,
+    /// Whether an earlier version of this subscription selected the audit log.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_sent_audit_log: bool,
 }
 
 /// Whether a new subscription or output with this selection gets on/off and text values, if it does not say.
@@ -82,6 +85,13 @@ impl Subscription {
     #[must_use]
     pub fn sends_audit_log(&self) -> bool {
         self.apis.iter().flatten().any(|api| api == audit::AUDIT)
+    }
+
+    /// Whether its output sends the audit log, or ever has. Entries can remain in its queue, dead letters, errors and
+    /// plugins, in any form, so the output stays guarded until it is deleted.
+    #[must_use]
+    pub fn may_hold_audit_log(&self) -> bool {
+        self.has_sent_audit_log || self.sends_audit_log()
     }
 
     /// Parses a create request. The id is set to 0.
@@ -167,6 +177,7 @@ impl Subscription {
             fragments_to_copy,
             inventory_updates,
             include_states: extension.include_states == Some(true),
+            has_sent_audit_log: false,
         };
         let tenant_wide_fields = [
             ("tidegate.includeStates", subscription.include_states),

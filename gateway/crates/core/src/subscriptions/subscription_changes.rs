@@ -200,7 +200,7 @@ impl PreparedUpdate {
     pub fn load<'a>(
         app: &'a App,
         tenant: &'a Tenant,
-        subscription: Subscription,
+        mut subscription: Subscription,
         mut extension: SubscriptionExtension,
         orphaned_state: OrphanedState,
     ) -> BoxFuture<'a, Result<Self, SubscriptionError>> {
@@ -209,6 +209,8 @@ impl PreparedUpdate {
             if let Some(active) = app.routes.get(tenant, subscription.id) {
                 extension.keep_built_ins(&active.extension);
             }
+            subscription.has_sent_audit_log =
+                app.subscription_index.get(tenant, subscription.id).is_some_and(|active| active.may_hold_audit_log());
             let route = build_route(strict_loader(app, tenant), &subscription, extension).await?;
             Ok(Self { subscription, route, orphaned_state })
         })

@@ -61,7 +61,7 @@ pub fn build_route<'a>(
 }
 
 fn use_item(subscription: &Subscription) -> UseItem {
-    if subscription.sends_audit_log() {
+    if subscription.may_hold_audit_log() {
         UseItem::AuditOutput(subscription.id)
     } else {
         UseItem::Subscription(subscription.id)

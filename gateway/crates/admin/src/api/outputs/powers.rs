@@ -32,7 +32,14 @@ pub(crate) fn powers(
 /// The powers of an output as it is.
 pub(crate) fn active_powers(app: &AdminState, output: &Output) -> Vec<Power> {
     let queue = OutputQueueSpec::of(app, output);
-    powers(app, &output.topic.tenant, &output.consumer, &output.settings().target, queue.as_ref())
+    let tenant = &output.topic.tenant;
+    let name = &output.consumer;
+    let mut active = powers(app, tenant, name, &output.settings().target, queue.as_ref());
+    if app.subscription_index.get(tenant, output.id).is_some_and(|subscription| subscription.has_sent_audit_log) {
+        let effect = format!("the output '{name}', which has sent the audit log and may still hold entries");
+        active.push(Power::of_role(effect, Role::TidegateAuditRead));
+    }
+    active
 }
 
 /// Checks that the stream of a target, if it has one, is open to the tenant.

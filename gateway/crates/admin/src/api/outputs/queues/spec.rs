@@ -224,6 +224,7 @@ impl OutputQueueSpec {
             fragments_to_copy: None,
             inventory_updates,
             include_states: false,
+            has_sent_audit_log: false,
         };
         let extension = SubscriptionExtension {
             inventory_updates: inventory_updates.then_some(true),
