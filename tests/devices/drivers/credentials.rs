@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::{Value, json};
 
 use super::definitions::run;
-use crate::devices::inputs::{INPUTS, create_input, input_status, put_input, with_fields};
+use crate::devices::inputs::{INPUTS, create_input, input_status, put_input, upload_script, with_fields};
 use crate::harness::Gateway;
 
 const SITE: &str = r#"
@@ -74,4 +74,24 @@ async fn a_secret_and_a_key_stay_with_their_input() {
     gateway.delete(&format!("{INPUTS}/line1")).await.expect(204);
     create_input(&gateway, "line1", &input).await;
     assert_ne!(certificate(&gateway, "line1").await, first);
+}
+
+#[tokio::test]
+async fn a_mask_never_replaces_a_secret_that_the_driver_does_not_declare() {
+    let gateway = Gateway::start().await;
+    upload_script(&gateway, "own&world=driver", "export function onData() {}").await.expect(201);
+    let driver = json!({"plugin": "own", "settings": {"token": "s3cret"}});
+    create_input(&gateway, "line1", &json!({"enabled": false, "connect": "tcp://127.0.0.1:502", "driver": driver}))
+        .await;
+    let input = gateway.get(&format!("{INPUTS}/line1")).await.expect(200).json();
+    let elsewhere = with_fields(input.clone(), &json!({"connect": "tcp://127.0.0.1:503"}));
+    for name in ["line1", "copy"] {
+        put_input(&gateway, name, &elsewhere).await.expect_error(422, "driver.settings.token: has ***");
+    }
+    put_input(&gateway, "line1", &input).await.expect(200);
+
+    let exported = run(&gateway, "export", &[]).await.unwrap();
+    let variable = exported.lines().find_map(|line| line.strip_prefix("#   ")).unwrap();
+    assert_eq!(apply(&gateway, &exported, variable, "s3cret").await, 0);
+    assert_eq!(apply(&gateway, &exported.replace(":502", ":503"), variable, "s3cret").await, 1);
 }

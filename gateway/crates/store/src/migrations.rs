@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 86] = files![
+const FILES: [(&str, &str); 87] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -101,6 +101,7 @@ const FILES: [(&str, &str); 86] = files![
     "0085_influx_output_fields",
     "0086_rule_first_units",
     "0087_quarantine_per_use",
+    "0088_vacated_addresses",
 ];
 
 /// Every schema version, oldest first, with its SQL embedded in the binary.
@@ -156,7 +157,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 86] = [
+    const RELEASED: [(i64, &str); 87] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -243,5 +244,6 @@ mod tests {
         (85, "9c7fee99dcaf"),
         (86, "6fc097088acf"),
         (87, "c38c20b41b08"),
+        (88, "d8424757f81e"),
     ];
 }

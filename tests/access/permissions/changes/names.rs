@@ -3,9 +3,11 @@
 use serde_json::{Value, json};
 
 use super::{SITE, log_in, set_roles, start};
+use crate::devices::inputs::{create_input, upload_script};
 use crate::harness::{Gateway, PASSWORD, TestRequest};
 
 const LINK: &str = "the output 'link', which";
+const HEAT: &str = "which affects the rule 'heat'";
 
 fn external_id(kind: &str, value: &str) -> Value {
     json!({"type": kind, "externalId": value})
@@ -29,11 +31,12 @@ async fn moving_the_address_of_an_outputs_device_needs_the_rights_for_the_output
     let gateway = start().await;
     set_roles(&gateway, "INVENTORY_ADMIN IDENTITY_ADMIN").await;
     let heater = add_device(&gateway, external_id("c8y_Serial", "heater")).await;
-    // No device has these addresses yet, and only a new one may take them.
+    // No device has these addresses yet, and only a new one may take them, by itself.
     bind(&gateway, &heater, "lamp").user("ann", PASSWORD).await.expect_error(403, LINK);
-    bind(&gateway, &heater, "room").user("ann", PASSWORD).await.expect_error(403, "affects the rule 'heat'");
+    bind(&gateway, &heater, "room").user("ann", PASSWORD).await.expect_error(403, HEAT);
     let lamp = gateway.device("lamp").await;
-    bind(&gateway, &lamp, "lamp").user("ann", PASSWORD).await.expect(201);
+    bind(&gateway, &lamp, "lamp").user("ann", PASSWORD).await.expect_error(403, LINK);
+    bind(&gateway, &lamp, "lamp").await.expect(201);
 
     let replacement = || gateway.post("/tidegate/v1/devices/lamp/replacement", &json!({"with": "heater"}));
     for request in [
@@ -47,6 +50,58 @@ async fn moving_the_address_of_an_outputs_device_needs_the_rights_for_the_output
     bind(&gateway, &heater, "unused").user("ann", PASSWORD).await.expect(201);
     replacement().bearer(&log_in(&gateway).await).await.expect_error(403, "needs your password");
     replacement().await.expect(200);
+}
+
+#[tokio::test]
+async fn an_id_by_which_an_input_can_find_a_device_needs_the_rights_for_its_rules() {
+    let gateway = start().await;
+    set_roles(&gateway, "IDENTITY_ADMIN INVENTORY_ADMIN").await;
+    let room = add_device(&gateway, external_id("c8y_Serial", "room")).await;
+    let add = |kind, value| gateway.post(&format!("/identity/globalIds/{room}/externalIds"), &external_id(kind, value));
+    add("mac", "first").user("ann", PASSWORD).await.expect(201);
+    let decoder = json!({"plugin": "json", "settings": {"device": "{1}", "idType": "mac"}});
+    create_input(&gateway, "macs", &json!({"topic": "macs/+", "decoder": decoder})).await;
+    for request in [
+        add("mac", "second"),
+        gateway.delete("/identity/externalIds/mac/first"),
+        gateway.put(&format!("/inventory/managedObjects/{room}"), &json!({"owner": "ann"})),
+    ] {
+        request.user("ann", PASSWORD).await.expect_error(403, HEAT);
+    }
+    add("erp_id", "first").user("ann", PASSWORD).await.expect(201);
+
+    // A script can use any type.
+    upload_script(&gateway, "own&world=decoder", "export function onMessage() { return []; }").await.expect(201);
+    create_input(&gateway, "own", &json!({"topic": "own", "decoder": {"plugin": "own"}})).await;
+    add("erp_id", "second").user("ann", PASSWORD).await.expect_error(403, HEAT);
+    add("erp_id", "second").await.expect(201);
+}
+
+#[tokio::test]
+async fn a_device_registers_itself_under_a_rules_address_unless_another_owner_had_it() {
+    let mut gateway = start().await;
+    set_roles(&gateway, "INVENTORY_ADMIN IDENTITY_ADMIN MEASUREMENT_ADMIN NOTIFICATION_2_ADMIN").await;
+    gateway.add_user("edge", "sensor", "ROLE_INVENTORY_CREATE").await;
+    let register = |gateway: &Gateway, user: &str, owner: &str| {
+        let device = json!({"owner": owner, "externalIds": [external_id("c8y_Serial", "room")]});
+        gateway.post("/inventory/managedObjects", &device).user(user, PASSWORD)
+    };
+    register(&gateway, "ann", "sensor").await.expect_error(403, HEAT);
+    let subscription = gateway.put(SITE, &json!({"subscriptions": {"Room": {"device": "room"}}}));
+    subscription.user("ann", PASSWORD).await.expect_error(403, HEAT);
+
+    let room = register(&gateway, "sensor", "sensor").await.expect(201).json();
+    gateway.delete(&format!("/inventory/managedObjects/{}", room["id"].as_str().unwrap())).await.expect(204);
+    gateway.restart().await;
+    register(&gateway, "ann", "ann").await.expect_error(403, HEAT);
+    register(&gateway, "sensor", "sensor").await.expect(201);
+
+    // Removing an address frees it too.
+    let lamp = add_device(&gateway, external_id("c8y_Serial", "lamp")).await;
+    gateway.delete("/identity/externalIds/c8y_Serial/lamp").await.expect(204);
+    let own = gateway.post("/inventory/managedObjects", &json!({})).user("ann", PASSWORD).await.expect(201).json();
+    bind(&gateway, own["id"].as_str().unwrap(), "lamp").user("ann", PASSWORD).await.expect_error(403, LINK);
+    bind(&gateway, &lamp, "lamp").await.expect(201);
 }
 
 #[tokio::test]

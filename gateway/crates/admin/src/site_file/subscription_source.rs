@@ -1,6 +1,7 @@
 //! The fields `device`, `deviceIdType` and `source` of a subscription in a site file.
 
 use tidegate_base::message::Tenant;
+use tidegate_core::devices::address_rights::{Claimant, check_claim};
 use tidegate_core::devices::creation::create_objects;
 use tidegate_core::devices::external_id;
 use tidegate_core::devices::external_id::ExternalId;
@@ -77,7 +78,7 @@ impl SubscriptionSource {
     }
 
     /// Checks that the caller can create the device, and notes it in the subscription's change.
-    pub(super) fn plan_creation(
+    pub(super) async fn plan_creation(
         &self,
         planner: &mut Planner<'_>,
         path: &DocumentPath,
@@ -86,6 +87,7 @@ impl SubscriptionSource {
         planner.caller.require(Role::InventoryCreate).or_else(|_| planner.caller.require(Role::InventoryAdmin))?;
         let (app, limit) = (planner.app, planner.app.config.limits.objects_per_tenant);
         if let Self::Device(id) = self {
+            check_claim(app, &planner.caller.principal, id, Claimant::Other).await?;
             planner.new_devices.insert(id.clone());
         }
         let count = app.inventory.used_or_reserved(planner.tenant) + planner.new_devices.len();

@@ -90,7 +90,7 @@ pub(super) async fn plan(
             planner.count_new_subscription(&path);
         }
         if is_new_device {
-            source.plan_creation(planner, &path, &mut change)?;
+            source.plan_creation(planner, &path, &mut change).await?;
         }
         subscription.subscription = name;
         let orphaned_state = planner.orphaned_state();

@@ -1,8 +1,9 @@
 //! Rules and outputs name their devices by address, so moving an address changes them, and needs the rights for them.
 //!
-//! An input finds a device by its serial number, and sends commands back the same way. Moving a serial number therefore
-//! also gives other hardware to the items that name the device in any way.
+//! An input finds a device by an external id, usually its serial number, and sends commands back the same way. Moving
+//! such an id therefore also gives other hardware to the items that name the device in any way.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use tidegate_base::message::Tenant;
@@ -13,9 +14,12 @@ use super::address::{all_addresses, candidates};
 use super::external_id::ExternalId;
 use super::external_id_index::SERIAL_TYPE;
 use super::rule_use::{DeviceAddresses, powers_of_rules};
+use super::vacated_addresses;
 use crate::current_values::value_names;
 use crate::error::ApiError;
+use crate::fields::parse_id_address;
 use crate::gate::{self, Power};
+use crate::operations::executor::executor;
 use crate::subscriptions::subscription::Subscription;
 use crate::{App, output_powers, ownership};
 
@@ -62,41 +66,100 @@ fn powers_over_device(app: &App, tenant: &Tenant, action: &str, addresses: &Devi
     powers
 }
 
+/// Every address that a rule, a subscription or an output names.
+pub(super) fn named_addresses(app: &App, tenant: &Tenant) -> BTreeSet<String> {
+    let named = RefCell::new(BTreeSet::new());
+    // It selects nothing, so that both searches visit every address.
+    let collect = |address: &str| {
+        if parse_id_address(address).is_none() {
+            named.borrow_mut().insert(address.to_owned());
+        }
+        false
+    };
+    powers_of_rules(app, tenant, "", &|address, _| collect(address));
+    powers_of_outputs(app, tenant, &|_, address| collect(address));
+    named.into_inner()
+}
+
+/// Whether one of the tenant's inputs could find a device by an external id of this type.
+fn may_identify_hardware(app: &App, tenant: &Tenant, kind: &str) -> Result<bool, ApiError> {
+    if kind == SERIAL_TYPE {
+        return Ok(true);
+    }
+    let types = executor(app)?.id_types(tenant);
+    Ok(types.includes_unknown || types.named.contains(kind))
+}
+
+/// The powers of the items that would get the device with this new external id. `is_free` tells whether that includes
+/// those that name the address without a type.
+fn powers_over_address(app: &App, tenant: &Tenant, id: &ExternalId, is_free: bool) -> Vec<Power> {
+    let action = format!("adding the address '{}'", id.value);
+    let is_taken =
+        |kind: Option<&str>, named: &str| *named == *id.value && kind.map_or(is_free, |kind| *kind == *id.kind);
+    let mut powers = powers_of_rules(app, tenant, &action, &|named, _| is_taken(None, named));
+    powers.extend(powers_of_outputs(app, tenant, &is_taken));
+    powers
+}
+
+/// Who asks for an address.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Claimant {
+    /// The owner of a new device. This is how a device registers itself, and the gateway cannot tell it from a person.
+    NewDevice,
+    /// A user who acts for a device.
+    Other,
+}
+
+/// Checks that the user may give a device an address that an item may name. A device that registers itself needs no
+/// rights, unless the item has had the device of another owner.
+pub async fn check_claim(app: &App, user: &Principal, id: &ExternalId, claimant: Claimant) -> Result<(), ApiError> {
+    let tenant = &user.tenant;
+    let check = |is_free| gate::check_change(app, user, &[], &powers_over_address(app, tenant, id, is_free));
+    // Most addresses need no query.
+    if user.is_internal() || check(true).is_ok() {
+        return Ok(());
+    }
+    if claimant == Claimant::NewDevice && !vacated_addresses::had_other_owner(app, user, &id.value).await? {
+        return Ok(());
+    }
+    // An address without a type stays with the device that has it; see `kept_addresses.rs`.
+    let is_free = candidates(app, tenant, &id.value).await?.len() != 1;
+    check(is_free)
+}
+
 /// Checks that the user may add an external id to a device.
 pub(super) async fn check_binding(app: &App, user: &Principal, device: u64, id: &ExternalId) -> Result<(), ApiError> {
     if user.is_internal() {
         return Ok(());
     }
     let tenant = &user.tenant;
-    let action = format!("adding the address '{}'", id.value);
     let addresses = DeviceAddresses::load(app, Some(device), None).await?;
-    // An item can name a device that has yet to register itself.
+    let is_owner = ownership::owns_all(app, user, [device].into()).await?;
     let is_new = !addresses.has_external_ids() && value_names::of_device(&app.store, device).await?.is_empty();
-    if !is_new {
-        // An address without a type stays with the device that has it; see `kept_addresses.rs`.
-        let is_free = candidates(app, tenant, &id.value).await?.len() != 1;
-        let is_taken =
-            |kind: Option<&str>, named: &str| *named == *id.value && kind.map_or(is_free, |kind| *kind == *id.kind);
-        let mut powers = powers_of_rules(app, tenant, &action, &|named, _| is_taken(None, named));
-        powers.extend(powers_of_outputs(app, tenant, &is_taken));
-        gate::check_change(app, user, &[], &powers)?;
-    }
-    if *id.kind != *SERIAL_TYPE {
+    check_claim(app, user, id, if is_new && is_owner { Claimant::NewDevice } else { Claimant::Other }).await?;
+    // A device adds its own ids, and can report anything anyway.
+    if is_owner || !may_identify_hardware(app, tenant, &id.kind)? {
         return Ok(());
     }
-    let checked = gate::check_change(app, user, &[], &powers_over_device(app, tenant, &action, &addresses));
-    // A device adds its own serial number, and can report anything anyway.
-    if checked.is_err() && ownership::owns_all(app, user, [device].into()).await? { Ok(()) } else { checked }
+    let action = format!("adding the address '{}'", id.value);
+    gate::check_change(app, user, &[], &powers_over_device(app, tenant, &action, &addresses))
 }
 
 /// Checks that the user may take an external id from its device.
 pub(super) async fn check_unbinding(app: &App, user: &Principal, device: u64, id: &ExternalId) -> Result<(), ApiError> {
-    let addresses = if *id.kind == *SERIAL_TYPE {
+    let addresses = if may_identify_hardware(app, &user.tenant, &id.kind)? {
         DeviceAddresses::load(app, Some(device), None).await?
     } else {
         DeviceAddresses::load(app, None, Some(&id.value)).await?
     };
     let action = format!("removing the address '{}'", id.value);
+    gate::check_use(app, user, &powers_over_device(app, &user.tenant, &action, &addresses))
+}
+
+/// Checks that the user may give a device to another owner, who can then report its values and add external ids.
+pub(super) async fn check_owner_change(app: &App, user: &Principal, device: u64) -> Result<(), ApiError> {
+    let addresses = DeviceAddresses::load(app, Some(device), None).await?;
+    let action = format!("changing the owner of '{}'", app.inventory.audit_name(device));
     gate::check_use(app, user, &powers_over_device(app, &user.tenant, &action, &addresses))
 }
 

@@ -12,9 +12,10 @@ use super::external_id::ExternalId;
 use super::external_id_index::SERIAL_TYPE;
 use super::kept_addresses::ContestedAddresses;
 use super::update::apply_name_setting;
-use super::{address_rights, external_id, rule_use};
+use super::{address_rights, external_id, rule_use, vacated_addresses};
 use crate::App;
 use crate::error::ApiError;
+use crate::operations::executor::executor;
 use crate::reported::{TargetLossPolicy, ValueObserver};
 
 /// Binds an external id to an object, which then has the settings under that id. Idempotent.
@@ -78,7 +79,8 @@ pub fn not_found() -> ApiError {
 /// Unbinds an external id but keeps the object. If commands may depend on the id, rules first switch the device off.
 pub async fn unbind(app: &App, user: &Principal, id: &ExternalId) -> Result<(), ApiError> {
     let tenant = &user.tenant;
-    let is_used = |rules: &dyn ValueObserver| *id.kind == *SERIAL_TYPE || rules.uses_address(tenant, &id.value);
+    let has_route = *id.kind == *SERIAL_TYPE || executor(app)?.id_types(tenant).named.contains(&*id.kind);
+    let is_used = |rules: &dyn ValueObserver| has_route || rules.uses_address(tenant, &id.value);
     // Dropping this lets the rules set again what they still reach.
     let _secured = match app.observer().filter(|rules| rules.has_rules(tenant) && is_used(&**rules)) {
         Some(rules) => {
@@ -88,12 +90,14 @@ pub async fn unbind(app: &App, user: &Principal, id: &ExternalId) -> Result<(), 
         None => None,
     };
     let _external_id_lock = app.external_id_locks.lock((tenant.clone(), id.clone())).await;
-    check_unbinding(app, user, id).await?;
-    let statement = Statement {
+    let device = check_unbinding(app, user, id).await?;
+    let named = address_rights::named_addresses(app, tenant);
+    let mut statements = vacated_addresses::statements(tenant, &named, [(device, id.value.clone())]);
+    statements.push(Statement {
         sql: "DELETE FROM external_id WHERE tenant = ? AND type = ? AND value = ?",
         values: id.key_values(tenant),
-    };
-    app.writer.delete_rows(vec![statement]).await?;
+    });
+    app.writer.delete_rows(statements).await?;
     app.inventory.unbind_external_id(tenant, &id.kind, &id.value);
     Ok(())
 }

@@ -11,6 +11,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_store::Statement;
 use tokio::sync::OwnedMutexGuard;
 
+use super::address_rights::{Claimant, check_claim};
 use super::external_id;
 use super::kept_addresses::ContestedAddresses;
 use super::managed_object::{ManagedObject, NewManagedObject};
@@ -34,8 +35,40 @@ pub async fn create_object(
     Ok((objects.swap_remove(0), outcome))
 }
 
-/// Like [`store_new_objects`], within the caller's share of the tenant's objects.
+/// Like [`create_within_share`], if the caller may claim the addresses of the objects.
 pub async fn create_objects(
+    app: &App,
+    caller: &Caller,
+    mode: ProcessingOptions,
+    new: Vec<NewManagedObject>,
+    extra_statements: impl FnOnce(u64) -> Vec<Statement> + Send,
+) -> Result<(Vec<ManagedObject>, SubmitOutcome), ApiError> {
+    check_claims(app, caller, &new).await?;
+    create_within_share(app, caller, mode, new, extra_statements).await
+}
+
+fn check_claims<'a>(
+    app: &'a App,
+    caller: &'a Caller,
+    new: &'a [NewManagedObject],
+) -> BoxFuture<'a, Result<(), ApiError>> {
+    Box::pin(async move {
+        for (index, object) in new.iter().enumerate() {
+            for id in &object.external_ids {
+                let claimant = if is_owned_by(object, caller) { Claimant::NewDevice } else { Claimant::Other };
+                check_claim(app, &caller.principal, id, claimant).await.map_err(|error| error.at_index(index))?;
+            }
+        }
+        Ok(())
+    })
+}
+
+fn is_owned_by(new: &NewManagedObject, caller: &Caller) -> bool {
+    stored_text(&new.body, "owner").as_deref() == Some(&*caller.principal.user)
+}
+
+/// Like [`store_new_objects`], within the caller's share of the tenant's objects.
+pub async fn create_within_share(
     app: &App,
     caller: &Caller,
     mode: ProcessingOptions,
@@ -95,10 +128,8 @@ fn insert_objects<'a>(
         let own_quota =
             first_external_id.map_or(0, |id| app.inventory.site_prefixes().unused_quota_for(tenant, &id.value));
         check_object_limit(app, tenant, new.len(), own_quota)?;
-        let is_owned_by_caller =
-            |new: &NewManagedObject| stored_text(&new.body, "owner").as_deref() == Some(&*caller.principal.user);
         // Users need no role to bind external ids to objects that they own.
-        if !new.iter().all(|new| new.external_ids.is_empty() || is_owned_by_caller(new)) {
+        if !new.iter().all(|new| new.external_ids.is_empty() || is_owned_by(new, caller)) {
             caller.require(Role::IdentityAdmin)?;
         }
         let _external_id_locks = reserve_external_ids(app, tenant, &new).await?;

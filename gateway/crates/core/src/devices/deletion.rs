@@ -16,7 +16,7 @@ use super::former_addresses::FormerAddress;
 use super::hierarchy::TraversalLimitExceeded;
 use super::relation::{LinkKind, LinkSide, Relation};
 use super::storage::{build_message, load, submit};
-use super::{address_rights, managed_object, rule_use};
+use super::{address_rights, managed_object, rule_use, vacated_addresses};
 use crate::error::ApiError;
 use crate::fields::deletion_body;
 use crate::gate;
@@ -135,7 +135,13 @@ async fn delete_objects(
     }
     let _subscription_guard = app.subscription_lock.lock().await;
     let former: Vec<_> = to_delete.iter().filter_map(|id| FormerAddress::of_deleted(app, tenant, *id)).collect();
-    let mut statements = managed_object::delete_statements(to_delete);
+    let addresses_of = |id: &u64| {
+        let device = *id;
+        app.inventory.external_ids(device).into_iter().map(move |lost| (device, lost.value))
+    };
+    let named = address_rights::named_addresses(app, tenant);
+    let mut statements = vacated_addresses::statements(tenant, &named, to_delete.iter().flat_map(addresses_of));
+    statements.extend(managed_object::delete_statements(to_delete));
     statements.extend(FormerAddress::statements(&former));
     let deleted_sources = app.routes.source_deletion(tenant, messages.iter().map(|message| message.source.clone()));
     let change = Change { deleted_sources, ..Change::deleting_rows(statements) };

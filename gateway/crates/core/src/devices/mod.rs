@@ -1,7 +1,7 @@
 //! The device registry: managed objects, their hierarchy, their external ids and their availability.
 
 pub mod address;
-mod address_rights;
+pub mod address_rights;
 pub mod attributes;
 pub mod availability;
 pub mod binding;
@@ -34,3 +34,4 @@ pub mod sort_key;
 pub mod status;
 pub mod storage;
 pub mod update;
+mod vacated_addresses;

@@ -7,11 +7,13 @@ use tidegate_engine::writer::Change;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::json_limits;
 
+use super::address_rights::check_owner_change;
 use super::managed_object::ManagedObject;
 use super::storage::{
     audit_update, build_message, load, prepare_update, render, submit, update_index, update_statement,
 };
 use crate::App;
+use crate::device_data::object::stored_text;
 use crate::error::ApiError;
 use crate::processing_mode::ProcessingOptions;
 
@@ -40,6 +42,9 @@ pub fn update_object<'a>(
             app.availability.record_activity([id], &app.clock);
             return Ok(UpdateOutcome::Heartbeat(before));
         };
+        if stored_text(&before.body, "owner") != stored_text(&after.body, "owner") {
+            check_owner_change(app, &caller.principal, id).await?;
+        }
         prepare_update(app, tenant, &mut after);
         audit_update(app, &before, &after);
         let messages = vec![build_message(tenant, &after, Action::Update, render(&after, caller))];

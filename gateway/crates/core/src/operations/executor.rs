@@ -1,5 +1,6 @@
 //! The interface to commands: the operations that the gateway executes itself, through an input.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
 use futures_util::future::BoxFuture;
@@ -27,6 +28,15 @@ pub enum Requester {
         /// The time since the cloud created the operation.
         age_ms: i64,
     },
+}
+
+/// The types of external id, besides the serial number, by which inputs find devices and send them commands.
+#[derive(Default)]
+pub struct InputIdTypes {
+    /// Those that the definitions of the inputs name.
+    pub named: BTreeSet<String>,
+    /// Whether an input has an uploaded plugin, whose code can use any type.
+    pub includes_unknown: bool,
 }
 
 /// Executes commands. It checks no roles.
@@ -58,6 +68,9 @@ pub trait CommandExecutor: Send + Sync {
 
     /// Whether an input can send commands to `device`.
     fn has_settable_values<'a>(&'a self, tenant: &'a Tenant, device: u64) -> BoxFuture<'a, Result<bool, ApiError>>;
+
+    /// The types of external id that the tenant's inputs can use, even while they are disabled.
+    fn id_types(&self, tenant: &Tenant) -> InputIdTypes;
 
     /// The tenant's commands that have not ended yet.
     fn pending_ids(&self, tenant: &Tenant) -> Vec<u64>;

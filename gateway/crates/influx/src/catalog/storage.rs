@@ -106,7 +106,7 @@ pub(super) async fn commit(
         statements
     };
     let mode = ProcessingOptions::skipping_full_topics();
-    let (devices, _) = creation::create_objects(app, &creator.caller, mode, devices, with_series).await?;
+    let (devices, _) = creation::create_within_share(app, &creator.caller, mode, devices, with_series).await?;
     for (device, (measurement, tags)) in devices.iter().zip(series) {
         after.set_series(database, measurement, SeriesKey { id: device.id, tags });
     }

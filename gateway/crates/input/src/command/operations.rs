@@ -9,7 +9,9 @@ use tidegate_base::message::Tenant;
 use tidegate_base::time::duration;
 use tidegate_core::device_data::object::with_braces;
 use tidegate_core::error::ApiError;
-use tidegate_core::operations::executor::{COMMAND_FRAGMENT, CommandExecutor, Requester, SET_VALUE_FRAGMENT};
+use tidegate_core::operations::executor::{
+    COMMAND_FRAGMENT, CommandExecutor, InputIdTypes, Requester, SET_VALUE_FRAGMENT,
+};
 use tidegate_core::operations::operation::Operation;
 use tidegate_core::operations::storage::check_device;
 use tidegate_engine::writer::WriteError;
@@ -160,6 +162,14 @@ impl CommandExecutor for Commands {
 
     fn has_settable_values<'a>(&'a self, tenant: &'a Tenant, device: u64) -> BoxFuture<'a, Result<bool, ApiError>> {
         Box::pin(async move { Ok(!self.inputs.settables(tenant, device).await?.is_empty()) })
+    }
+
+    fn id_types(&self, tenant: &Tenant) -> InputIdTypes {
+        let mut types = InputIdTypes::default();
+        for input in self.inputs.list(Some(tenant)) {
+            input.active().spec.add_id_types(&mut types);
+        }
+        types
     }
 
     fn pending_ids(&self, tenant: &Tenant) -> Vec<u64> {

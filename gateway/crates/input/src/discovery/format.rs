@@ -9,7 +9,7 @@ use tidegate_core::App;
 use tidegate_engine::subscription_extension::{PluginRef, PluginSettings};
 
 /// The type of the external id that a device has announced.
-pub(super) const IDENTITY_TYPE: &str = "tidegate_Discovery";
+pub(crate) const IDENTITY_TYPE: &str = "tidegate_Discovery";
 const MAX_COUNTED_TOPICS: usize = 100;
 
 /// How devices announce themselves.

@@ -21,13 +21,14 @@ use tidegate_core::App;
 use tidegate_core::current_values::replace_impossible_times;
 use tidegate_core::discrete::cache::DiscreteReport;
 use tidegate_core::mixed_batch::ParsedObject;
+use tidegate_core::operations::executor::InputIdTypes;
 use tidegate_engine::canary::ActiveCanary;
 use tidegate_engine::subscription_extension::{CanaryRollback, CanarySpec, PluginRef};
 use tidegate_engine::subscription_plugin_loader::{PluginLoadError, SubscriptionPluginLoader};
 use tidegate_plugin::{PluginId, PluginInstance, SourceKey, UseItem, World};
 use tidegate_server::mqtt::topics::check_filter;
 
-use super::discovery::format::DiscoveryFormat;
+use super::discovery::format::{DiscoveryFormat, IDENTITY_TYPE};
 use super::sources::{InputSource, default_source};
 
 pub(super) const DEFAULT_MAX_DEVICES: u64 = 10_000;
@@ -127,6 +128,9 @@ pub struct InputSpec {
     /// The driver's secret settings, by name.
     #[serde(skip)]
     pub secrets: BTreeMap<String, String>,
+    /// Until a request's driver is loaded, the paths of the settings whose `***` must stand for a declared secret.
+    #[serde(skip)]
+    pub(super) unresolved_masks: Vec<String>,
 }
 
 fn default_true() -> bool {
@@ -229,6 +233,18 @@ impl InputSpec {
     pub(super) fn monitors_source(&self) -> bool {
         let has_sessions = self.discovery.is_some_and(DiscoveryFormat::has_sessions);
         self.enabled && (has_sessions || self.source.has_driver() || self.source.is_polled())
+    }
+
+    /// Adds the types of external id by which this input can find a device.
+    pub(crate) fn add_id_types(&self, types: &mut InputIdTypes) {
+        if self.discovery.is_some() {
+            types.named.insert(IDENTITY_TYPE.to_owned());
+        }
+        for plugin in self.canary.iter().map(|canary| &canary.named).chain([&self.decoder]) {
+            let settings: serde_json::Value = serde_json::from_str(plugin.settings.as_str()).unwrap_or_default();
+            types.named.extend(settings["idType"].as_str().map(str::to_owned));
+            types.includes_unknown |= plugin.version.is_some();
+        }
     }
 
     pub(super) fn rejects_when_full(&self) -> bool {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use tidegate_base::json::{self, InvalidInput, for_each_field, is_null, write_field, write_string_field};
 use tidegate_base::secret::MASK;
+use tidegate_base::secret::settings::{TextSetting, texts};
 use tidegate_client::target_secrets::no_stored_secret;
 use tidegate_engine::subscription_extension::PluginSettings;
 
@@ -49,12 +50,25 @@ impl InputSpec {
         let same_peer = previous.filter(|previous| !self.source.differs_from(&*previous.source));
         // A `***` that remains may stand for a declared secret. Only the loaded driver knows.
         let _ = self.decoder.keep_secrets(same_peer.map(|previous| &previous.decoder), "driver");
+        let stored = texts(previous.map_or("{}", |previous| previous.decoder.settings.as_str()));
+        let is_unresolved = |setting: &TextSetting<'_>| {
+            if previous.is_some_and(|previous| previous.secrets.contains_key(&setting.path)) {
+                return setting.value == MASK;
+            }
+            // Asterisks that are already stored replace no secret.
+            setting.is_masked() && !stored.iter().any(|old| old.path == setting.path && old.value == setting.value)
+        };
+        let unresolved = texts(self.decoder.settings.as_str()).into_iter().filter(is_unresolved);
+        self.unresolved_masks = unresolved.map(|setting| setting.path).collect();
         Ok(())
     }
 
     /// Moves the `declared` settings to `secrets`, unless a site has already put them there. For `***`, it keeps the
     /// secret of `previous`.
     pub fn separate_secrets(&mut self, declared: &[String], previous: Option<&Self>) -> Result<(), InvalidInput> {
+        if let Some(path) = std::mem::take(&mut self.unresolved_masks).iter().find(|path| !declared.contains(path)) {
+            return Err(no_stored_secret(&format!("driver.settings.{}", path.replace('/', "."))));
+        }
         let (masked, replaced) = mask_settings(&self.decoder.settings, declared);
         let mut supplied = std::mem::take(&mut self.secrets);
         for (name, raw) in replaced {

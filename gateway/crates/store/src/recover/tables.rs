@@ -51,7 +51,7 @@ const INPUT_SEQ: &str = "seq BETWEEN 1 AND 1 << 62";
 pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [TableSpec; 103] = [
+pub(super) const TABLES: [TableSpec; 104] = [
     TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
@@ -127,6 +127,7 @@ pub(super) const TABLES: [TableSpec; 103] = [
     TableSpec { recognizes: |_| false, ..table("input_reported_device", "", ANY) },
     // Indistinguishable from several indexes.
     TableSpec { recognizes: |_| false, ..table("kept_address", "owners of shared addresses", ANY) },
+    TableSpec { recognizes: |_| false, ..table("vacated_address", "former owners of addresses", ANY) },
     TableSpec {
         recognizes: |_| false,
         ..table("former_address", "addresses of deleted devices", "device > 0 AND last_message >= 0")

@@ -22,6 +22,7 @@ use tidegate_core::App;
 use tidegate_core::device_data::ingest;
 use tidegate_core::device_data::object::{NewObject, SERVER_FIELDS};
 use tidegate_core::devices::address::candidates;
+use tidegate_core::devices::address_rights::{Claimant, check_claim};
 use tidegate_core::devices::creation::create_object;
 use tidegate_core::devices::external_id::ExternalId;
 use tidegate_core::devices::external_id_index::SERIAL_TYPE;
@@ -157,7 +158,9 @@ async fn create(State(app): AdminStateExtractor, caller: Caller, request: Reques
     let is_new = creates_device && candidates(&app, tenant, &import.device).await?.is_empty();
     let device = if is_new && !import.device.starts_with("id:") {
         caller.require(Role::InventoryAdmin).or_else(|_| caller.require(Role::InventoryCreate))?;
-        let new = generated_device(&ExternalId::new(SERIAL_TYPE, &import.device)?, &caller, &app.config)?;
+        let serial = ExternalId::new(SERIAL_TYPE, &import.device)?;
+        check_claim(&app, &caller.principal, &serial, Claimant::Other).await?;
+        let new = generated_device(&serial, &caller, &app.config)?;
         if is_dry_run {
             return Ok(ok(&ReadingImportResult { added: import.reading_count() }));
         }

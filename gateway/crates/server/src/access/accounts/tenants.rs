@@ -157,6 +157,10 @@ impl TenantTable<'_> {
                 sql: "DELETE FROM former_address WHERE tenant = ? AND ?",
                 values: vec![tenant(), Value::Int(purge.into())],
             },
+            Statement {
+                sql: "DELETE FROM vacated_address WHERE tenant = ? AND ?",
+                values: vec![tenant(), Value::Int(purge.into())],
+            },
             Statement { sql: "DELETE FROM plugin WHERE tenant = ?", values: vec![tenant()] },
             Statement { sql: "DELETE FROM plugin_name WHERE tenant = ?", values: vec![tenant()] },
             Statement {
