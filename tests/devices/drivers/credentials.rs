@@ -79,7 +79,9 @@ async fn a_secret_and_a_key_stay_with_their_input() {
 #[tokio::test]
 async fn a_mask_never_replaces_a_secret_that_the_driver_does_not_declare() {
     let gateway = Gateway::start().await;
-    upload_script(&gateway, "own&world=driver", "export function onData() {}").await.expect(201);
+    let script = "export function onData() {}";
+    fs::write(gateway.path("own.js"), script).unwrap();
+    upload_script(&gateway, "own&world=driver", script).await.expect(201);
     let driver = json!({"plugin": "own", "settings": {"token": "s3cret"}});
     create_input(&gateway, "line1", &json!({"enabled": false, "connect": "tcp://127.0.0.1:502", "driver": driver}))
         .await;

@@ -81,8 +81,8 @@ pub fn new_permits() -> KeyedSemaphore<Tenant> {
 #[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct NewTrial {
-    /// Passed unchanged to the plugin's `configure` function. Defaults to the settings of `input` or `place`, or else to an
-    /// empty object. `***` stands for a secret in those settings, which needs the rights to change their item.
+    /// Passed unchanged to the plugin's `configure` function. Defaults to the settings of `input` or `place`, or else to
+    /// an empty object. `***` stands for a secret in those settings, which needs the rights to change their item.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<Value>")]
     pub settings: Option<Box<RawValue>>,
