@@ -33,7 +33,7 @@ import { matchesFilter } from "../../lib/mqtt.js";
 export async function runTrial(code, samples, { secrets, ...context }, signal) {
   const selected = samples.filter(({ message }) => !context.topic || matchesFilter(context.topic, message.topic));
   const settings = code.settings ?? {};
-  // Naming the item needs further roles, which settings without a secret can do without.
+  // Naming the item needs further roles, so the request does it only for a secret.
   const source = JSON.stringify(settings).includes("***") ? secrets : undefined;
   const json = { ...context, ...source, settings, messages: selected.map(({ message }) => message) };
   const { results = [], timers = [], error, truncated, batch } = await ("script" in code
