@@ -2,9 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::{connect_devices, create_plug_input, expect_message, put_rule, wait_for_confirmation, wait_until_settable};
+use super::{
+    RULES, connect_devices, create_plug_input, expect_message, post_number, put_rule, wait_for_confirmation,
+    wait_until_settable,
+};
 use crate::devices::inputs::{publish, upload_script};
 use crate::harness::{Gateway, eventually};
 use crate::storage::crash::switches::FaultSwitches;
@@ -74,4 +78,47 @@ async fn a_slow_expression_delays_no_other_rule_and_gets_each_reading_despite_a_
     let when = "(f => f(f, 14))((f, k) => k && f(f, k - 1) + f(f, k - 1)) < n";
     let rule = json!({"values": {"n": "meter/n"}, "on": "n", "when": when, "then": [{"event": "{n}"}]});
     check_slow_rule(gateway, switches, rule, |number| number).await;
+}
+
+#[tokio::test]
+async fn an_expression_that_hangs_for_one_device_goes_on_for_the_others() {
+    let gateway = Gateway::start().await;
+    let when = "n > 0 || (f => f(f, 60))((f, k) => k && f(f, k - 1) + f(f, k - 1))";
+    let rule = json!({"values": {"n": "*/n"}, "on": "n", "when": when, "then": [{"event": "{n}"}]});
+    put_rule(&gateway, "slow", &rule).await.expect(201);
+    let hanging = gateway.device("hanging").await;
+    let good = gateway.device("good").await;
+    for number in 1..=5 {
+        post_number(&gateway, &hanging, "n", 0, Timestamp::now()).await.expect(201);
+        post_number(&gateway, &good, "n", number, Timestamp::now()).await.expect(201);
+    }
+    let all = async || Some(results(&gateway).await).filter(|results| results.len() >= 5);
+    assert_eq!(eventually("the good device is evaluated", all).await, [1, 2, 3, 4, 5]);
+}
+
+#[tokio::test]
+#[cfg_attr(not(debug_assertions), ignore = "needs the fault switches of a debug build")]
+async fn running_a_slow_rule_by_hand_delays_no_other_rule() {
+    let switches = FaultSwitches::new();
+    let gateway = switches.gateway().long_plugin_calls().start().await;
+    let meter = gateway.device("meter").await;
+    let values = json!({"n": format!("id:{meter}/n")});
+    let when = "(f => f(f, 18))((f, k) => k && f(f, k - 1) + f(f, k - 1)) < n";
+    let slow = json!({"values": values, "on": "n", "when": when, "then": [{"event": "{n}"}]});
+    put_rule(&gateway, "slow", &slow).await.expect(201);
+    let other = json!({"values": {"t": format!("id:{meter}/t")}, "on": "t", "then": [{"event": "{t}"}]});
+    put_rule(&gateway, "other", &other).await.expect(201);
+    post_number(&gateway, &meter, "n", 7, Timestamp::now()).await.expect(201);
+    eventually("the rule has fired", async || (results(&gateway).await == [7]).then_some(())).await;
+
+    switches.hold(SLOW_CALL);
+    let run = gateway.post(&format!("{RULES}/slow/run"), &json!({}));
+    let (run, ()) = tokio::join!(run.send(), async {
+        switches.reached(SLOW_CALL).await;
+        post_number(&gateway, &meter, "t", 1, Timestamp::now()).await.expect(201);
+        assert_eq!(gateway.metric("tidegate_rule_firings_total").await, 2.0);
+        switches.release(SLOW_CALL);
+    });
+    run.unwrap().expect(202);
+    assert_eq!(results(&gateway).await, [7, 7]);
 }

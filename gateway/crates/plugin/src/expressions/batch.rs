@@ -1,6 +1,7 @@
 //! Collects rows and groups them by expression, because the runner pays for each change of expression.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use tidegate_base::fast_hash::FastHashMap;
 
@@ -14,6 +15,8 @@ pub struct ExpressionBatch {
     /// The index in `groups` for each [`Expression::identity`].
     group_indices: FastHashMap<usize, usize>,
     rows: usize,
+    /// See [`ExpressionBatch::in_background`].
+    pub(super) source: Option<Arc<str>>,
 }
 
 /// The rows of one expression.
@@ -27,6 +30,13 @@ pub(super) struct RowGroup {
 }
 
 impl ExpressionBatch {
+    /// A batch that delays nobody else, so that it can have slow expressions. All its rows are about `source`, such as
+    /// a device. An expression that exceeds a limit is suspended only for that source.
+    #[must_use]
+    pub fn in_background(source: Arc<str>) -> Self {
+        Self { source: Some(source), ..Self::default() }
+    }
+
     /// Adds a row.
     ///
     /// # Panics

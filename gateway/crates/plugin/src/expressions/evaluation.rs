@@ -1,6 +1,7 @@
 //! Splits a batch into calls, and finds the expression that has made a call fail.
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::batch::{ExpressionBatch, RowGroup};
@@ -10,7 +11,7 @@ use crate::sandbox::guest::LiveInstance;
 use crate::workers::thread::Worker;
 use crate::{DeviceValue, PluginFault, PluginInstance, PluginLimits, RuleMode};
 
-/// The size of a call. It must fit in the time limit even if each expression has to be compiled first.
+/// The largest size of a call. It should fit in the time limit even if each expression has to be compiled first.
 #[derive(Clone, Copy)]
 struct CallSize {
     expressions: usize,
@@ -21,11 +22,11 @@ const FULL_CALL: CallSize = CallSize { expressions: 32, rows: 512 };
 /// The interpreter is about twenty times slower.
 const INTERPRETED_CALL: CallSize = CallSize { expressions: 2, rows: 32 };
 const SINGLE_ROW: CallSize = CallSize { expressions: 1, rows: 1 };
-/// A row is slow if this many like it would exceed the time limit.
-const SLOW_ROWS_PER_CALL: u32 = 32;
-/// A shared call is suspicious if it takes more than this part of the time limit, and if the following number of its rows
-/// would exceed the limit.
-const SUSPICIOUS_CALL_DIVISOR: u32 = 8;
+/// A call for which other rules wait gets this part of the time limit. What needs more is repeated in the background.
+const FOREGROUND_LIMIT_DIVISOR: u32 = 2;
+/// A call is sized to take this part of the time limit.
+const CALL_TIME_DIVISOR: u32 = 8;
+/// A shared call that takes longer than planned is suspicious if this many of its rows would exceed the time limit.
 const SUSPICIOUS_ROWS_PER_CALL: u32 = 256;
 /// The expressions of a suspicious call run alone for this many rows, so that their meters show which of them is slow.
 const PROBATION_ROWS: u32 = 64;
@@ -37,6 +38,8 @@ type Selection<'a> = Vec<(&'a RowGroup, Range<usize>)>;
 /// A batch that is being evaluated, group after group.
 pub(super) struct Evaluation {
     mode: RuleMode,
+    /// See [`ExpressionBatch::in_background`].
+    source: Option<Arc<str>>,
     groups: Vec<RowGroup>,
     /// The current group, and its first row without a result.
     group: usize,
@@ -49,24 +52,30 @@ pub(super) struct Evaluation {
 impl Evaluation {
     pub(super) fn new(batch: ExpressionBatch, mode: RuleMode) -> Self {
         let results = vec![Err(PluginFault::Stopped); batch.len()];
-        Self { mode, groups: batch.groups, group: 0, row: 0, suspect_rows: 0, results }
+        Self { mode, source: batch.source, groups: batch.groups, group: 0, row: 0, suspect_rows: 0, results }
     }
 
     pub(super) fn into_results(self) -> RowResults {
         self.results
     }
 
-    /// Whether the next row belongs on the threads for slow uses.
-    pub(super) fn is_next_slow(&self) -> bool {
-        self.mode == RuleMode::Live && self.groups[self.group].expression.is_slow()
+    /// Whether the batch belongs on the threads for slow uses.
+    pub(super) fn is_in_background(&self) -> bool {
+        self.source.is_some()
     }
 
-    /// Fails the next rows as long as their expressions are suspended, or are slow and have had a row. Returns whether
+    /// Whether other rules wait for the batch.
+    fn is_in_foreground(&self) -> bool {
+        self.mode == RuleMode::Live && !self.is_in_background()
+    }
+
+    /// Fails the next rows as long as their expressions are suspended, or too slow for the foreground. Returns whether
     /// any rows are left.
     pub(super) fn skip_blocked(&mut self) -> bool {
-        while let Some(group) = self.groups.get(self.group) {
-            let postponement = || (self.row > 0 && self.is_next_slow()).then_some(PluginFault::Stopped);
-            let Some(fault) = group.expression.suspension_cause().or_else(postponement) else { return true };
+        while let Some(RowGroup { expression, .. }) = self.groups.get(self.group) {
+            let postponement = (self.is_in_foreground() && expression.is_slow()).then_some(PluginFault::Stopped);
+            let suspension = || expression.suspension_cause(self.source.as_ref());
+            let Some(fault) = postponement.or_else(suspension) else { return true };
             self.fail_group(&fault);
         }
         false
@@ -75,16 +84,16 @@ impl Evaluation {
     /// Suspends all expressions that have rows left.
     pub(super) fn suspend_rest(&mut self, fault: &PluginFault, limits: &PluginLimits) {
         while let Some(group) = self.groups.get(self.group) {
-            group.expression.suspend(fault, limits);
+            group.expression.suspend(None, fault, limits);
             self.fail_group(fault);
         }
     }
 
-    /// Makes calls for about as long as one call may take, or until the next row belongs on another thread.
-    pub(super) fn run_time_slice(&mut self, worker: &mut Worker, instance: &PluginInstance, is_slow: bool) {
+    /// Makes calls for about as long as one call may take.
+    pub(super) fn run_time_slice(&mut self, worker: &mut Worker, instance: &PluginInstance) {
         let started = Instant::now();
         let full_size = if instance.plugin().0.is_interpreted() { INTERPRETED_CALL } else { FULL_CALL };
-        while self.skip_blocked() && self.is_next_slow() == is_slow {
+        while self.skip_blocked() {
             match worker.take_or_instantiate(instance) {
                 Ok(mut live) => {
                     if self.call_next(&mut live, full_size, &worker.caller.limits) {
@@ -102,24 +111,34 @@ impl Evaluation {
     /// Makes one call. Returns whether the instance is still usable.
     fn call_next(&mut self, live: &mut LiveInstance, full_size: CallSize, limits: &PluginLimits) -> bool {
         let first = self.groups[self.group].expression.clone();
-        let is_alone = self.suspect_rows > 0 || first.runs_alone();
-        let selection = self.select(if is_alone { SINGLE_ROW } else { full_size });
+        let is_suspect = self.suspect_rows > 0;
+        let is_alone = is_suspect || first.runs_alone();
+        let timeout = limits.call_timeout();
+        let planned_time = timeout / CALL_TIME_DIVISOR;
+        let selection = self.select(if is_alone { SINGLE_ROW } else { full_size }, planned_time);
         let rows = row_count(&selection);
         let stopwatch = CpuStopwatch::start_cached();
-        match call(live, &selection, limits.call_timeout()) {
+        let limit = if self.is_in_foreground() { timeout / FOREGROUND_LIMIT_DIVISOR } else { timeout };
+        match call(live, &selection, limit) {
             Ok(results) => {
-                record_cost(&selection, stopwatch, limits.call_timeout());
+                record_cost(&selection, stopwatch, timeout);
+                // The others have already waited for the call that has failed, so one costly row is proof enough.
+                if is_suspect && first.row_time() > planned_time {
+                    first.pace().mark_slow(Instant::now());
+                }
                 results.into_iter().for_each(|result| self.finish_row(result));
                 return true;
             }
-            Err(fault) if is_alone => {
+            Err(fault) if is_alone || (rows == 1 && fault == PluginFault::Deadline) => {
                 first.pace().mark_slow(Instant::now());
                 if let Some(counters) = first.counters() {
-                    counters.record_messages(1, 0);
+                    counters.record_messages(usize::from(!self.is_in_foreground()), 0);
                     counters.record_cpu_time(stopwatch.elapsed());
                 }
-                first.suspend(&fault, limits);
-                self.fail_group(&fault);
+                if !self.is_in_foreground() {
+                    first.suspend(self.source.clone(), &fault, limits);
+                    self.fail_group(&fault);
+                }
             }
             // Even a single row gets a second attempt, because others may have filled the instance's memory.
             Err(_) => self.suspect_rows = rows,
@@ -127,18 +146,25 @@ impl Evaluation {
         false
     }
 
-    /// The next rows that fit in a call of this size.
-    fn select(&self, size: CallSize) -> Selection<'_> {
+    /// The next rows that fit in a call of this size and time, but at least one.
+    fn select(&self, size: CallSize, mut remaining_time: Duration) -> Selection<'_> {
         let mut selection = Selection::new();
-        let mut remaining = size.rows;
+        let mut remaining_rows = size.rows;
         let mut start = self.row;
         for group in self.groups[self.group..].iter().take(size.expressions) {
-            if remaining == 0 || (!selection.is_empty() && group.expression.runs_alone()) {
+            let row_time = group.expression.row_time();
+            let fitting = remaining_rows.min(remaining_time.div_duration_f64(row_time) as usize);
+            if !selection.is_empty() && (fitting == 0 || group.expression.runs_alone()) {
                 break;
             }
-            let rows = start..group.positions.len().min(start + remaining);
-            remaining -= rows.len();
+            let rows = start..group.positions.len().min(start + fitting.max(1));
+            let is_complete = rows.end == group.positions.len();
+            remaining_rows -= rows.len();
+            remaining_time = remaining_time.saturating_sub(row_time * rows.len() as u32);
             selection.push((group, rows));
+            if !is_complete {
+                break;
+            }
             start = 0;
         }
         selection
@@ -179,6 +205,7 @@ fn record_cost(selection: &Selection<'_>, stopwatch: CpuStopwatch, timeout: Dura
     let rows = row_count(selection);
     let row_time = cpu_time / rows as u32;
     for (group, rows) in selection {
+        group.expression.set_row_time(row_time);
         if let Some(counters) = group.expression.counters() {
             counters.record_messages(rows.len(), 0);
             counters.record_cpu_time(row_time * rows.len() as u32);
@@ -186,9 +213,8 @@ fn record_cost(selection: &Selection<'_>, stopwatch: CpuStopwatch, timeout: Dura
     }
     if let [(RowGroup { expression, .. }, _)] = selection[..] {
         expression.pace().record(cpu_time, rows, now);
-        let is_slow_row = row_time > timeout / SLOW_ROWS_PER_CALL;
-        expression.set_solo_rows(expression.solo_rows().saturating_sub(1).max(is_slow_row.into()));
-    } else if cpu_time > timeout / SUSPICIOUS_CALL_DIVISOR && row_time > timeout / SUSPICIOUS_ROWS_PER_CALL {
+        expression.set_solo_rows(expression.solo_rows().saturating_sub(1));
+    } else if cpu_time > timeout / CALL_TIME_DIVISOR && row_time > timeout / SUSPICIOUS_ROWS_PER_CALL {
         selection.iter().for_each(|(group, _)| group.expression.set_solo_rows(PROBATION_ROWS));
     }
 }

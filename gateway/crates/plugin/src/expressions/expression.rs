@@ -1,5 +1,6 @@
 //! An expression, and what its earlier evaluations have shown.
 
+use std::collections::HashMap;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
@@ -12,8 +13,8 @@ use crate::uses::registry::UseLease;
 use crate::workers::pace::Pace;
 use crate::{PluginFault, PluginLimits};
 
-/// A JavaScript expression over named values. Clones share a suspension and a meter, so a rule must keep its expressions, and a
-/// trial must create its own.
+/// A JavaScript expression over named values. Clones share their suspensions and a meter, so a rule must keep its
+/// expressions, and a trial must create its own.
 #[derive(Clone, Debug)]
 pub struct Expression(Arc<ExpressionInner>);
 
@@ -25,16 +26,18 @@ struct ExpressionInner {
     parameter_count: usize,
     /// How many of the next rows must not share a call.
     solo_rows: AtomicU32,
+    /// The CPU time for a row in the last call, in nanoseconds. Before the first call, it is the maximum.
+    row_nanos: AtomicU32,
     pace: Pace,
     /// See [`crate::Plugins::register_expressions`].
     rule_use: OnceLock<Arc<UseLease>>,
-    suspension: Mutex<Option<Suspension>>,
+    /// By source. The key `None` stands for all sources.
+    suspensions: Mutex<HashMap<Option<Arc<str>>, Suspension>>,
 }
 
 #[derive(Debug)]
 struct Suspension {
-    since: Instant,
-    duration: Duration,
+    until: Instant,
     cause: PluginFault,
 }
 
@@ -48,9 +51,10 @@ impl Expression {
             parameters: names.join(",").into(),
             parameter_count: names.len(),
             solo_rows: AtomicU32::new(0),
+            row_nanos: AtomicU32::new(u32::MAX),
             pace: Pace::default(),
             rule_use: OnceLock::new(),
-            suspension: Mutex::default(),
+            suspensions: Mutex::default(),
         }))
     }
 
@@ -60,10 +64,10 @@ impl Expression {
         &self.0.source
     }
 
-    /// Whether others would notice if they had to wait for it. A suspended expression fails at once.
+    /// Whether others would notice if they had to wait for it.
     #[must_use]
     pub fn is_slow(&self) -> bool {
-        self.0.pace.is_slow() && self.suspension_cause().is_none()
+        self.0.pace.is_slow()
     }
 
     /// The counters of its rule's use, if it has been registered.
@@ -105,16 +109,28 @@ impl Expression {
         self.0.solo_rows.store(rows, Relaxed);
     }
 
-    pub(super) fn suspend(&self, cause: &PluginFault, limits: &PluginLimits) {
-        let duration = Duration::from_secs(limits.quarantine_seconds);
-        *self.0.suspension.lock() = Some(Suspension { since: Instant::now(), duration, cause: cause.clone() });
-        self.set_solo_rows(1);
+    /// The expected CPU time for a row. It is never zero.
+    pub(super) fn row_time(&self) -> Duration {
+        Duration::from_nanos(self.0.row_nanos.load(Relaxed).max(1).into())
     }
 
-    /// The fault for which the expression is currently suspended.
-    pub(super) fn suspension_cause(&self) -> Option<PluginFault> {
-        let suspension = self.0.suspension.lock();
-        let active = suspension.as_ref().filter(|suspension| suspension.since.elapsed() < suspension.duration);
-        active.map(|suspension| suspension.cause.clone())
+    pub(super) fn set_row_time(&self, time: Duration) {
+        self.0.row_nanos.store(u32::try_from(time.as_nanos()).unwrap_or(u32::MAX), Relaxed);
+    }
+
+    /// Suspends the expression for one source, or for all.
+    pub(super) fn suspend(&self, source: Option<Arc<str>>, cause: &PluginFault, limits: &PluginLimits) {
+        let now = Instant::now();
+        let until = now + Duration::from_secs(limits.quarantine_seconds);
+        let mut suspensions = self.0.suspensions.lock();
+        suspensions.retain(|_, suspension| suspension.until > now);
+        suspensions.insert(source, Suspension { until, cause: cause.clone() });
+    }
+
+    /// The fault for which the expression is currently suspended, for this source or for all.
+    pub(super) fn suspension_cause(&self, source: Option<&Arc<str>>) -> Option<PluginFault> {
+        let suspensions = self.0.suspensions.lock();
+        let mut matching = [None, source].into_iter().filter_map(|source| suspensions.get(&source.cloned()));
+        matching.find(|suspension| suspension.until > Instant::now()).map(|suspension| suspension.cause.clone())
     }
 }

@@ -6,8 +6,9 @@
 //! can be repeated.
 //!
 //! An exception affects only its row. The time and memory limits end the whole call, so its rows are repeated one by
-//! one to find the expression that is at fault. That expression is suspended for `plugins.quarantine_seconds`. The
-//! runner itself is never quarantined.
+//! one to find the expression that is at fault. That expression becomes slow. If the row also fails in the background,
+//! the expression is suspended for that row's source, for `plugins.quarantine_seconds`. A trial suspends it for all
+//! sources. The runner itself is never quarantined.
 
 mod batch;
 mod cells;
@@ -78,8 +79,8 @@ impl Plugins {
     /// Returns a result for each row, in the order in which they were added. An exception is
     /// [`PluginFault::Refused`], and so is a result that is not on/off, a finite number or a text.
     ///
-    /// In the live mode, an expression that [is slow](Expression::is_slow) gets only its first row evaluated, and one that
-    /// becomes slow gets no further row. The other rows are [`PluginFault::Stopped`].
+    /// In the live mode, the rows of an expression that [is slow](Expression::is_slow) or becomes slow are
+    /// [`PluginFault::Stopped`], unless the batch is [in the background](ExpressionBatch::in_background).
     pub async fn evaluate_expressions(
         &self,
         tenant: &Tenant,
@@ -101,8 +102,8 @@ impl Plugins {
         mut evaluation: Evaluation,
     ) -> Result<Evaluation, PluginFault> {
         let pool = &self.0.pool;
+        let is_slow = evaluation.is_in_background();
         while evaluation.skip_blocked() {
-            let is_slow = evaluation.is_next_slow();
             let instance = match self.expression_instance(tenant, is_slow).await {
                 Ok(instance) => instance,
                 Err(PluginFault::Stopped) => return Err(PluginFault::Stopped),
@@ -113,7 +114,7 @@ impl Plugins {
                 }
             };
             let work = move |worker: &mut Worker, instance: &PluginInstance| {
-                evaluation.run_time_slice(worker, instance, is_slow);
+                evaluation.run_time_slice(worker, instance);
                 evaluation
             };
             evaluation = match mode {

@@ -27,6 +27,17 @@ async fn evaluate_in(
     plugins.evaluate_expressions(&tenant.into(), mode, batch).await
 }
 
+async fn evaluate_for(
+    plugins: &Plugins,
+    source: &str,
+    expression: &Expression,
+    t: f64,
+) -> Result<DeviceValue, PluginFault> {
+    let mut batch = ExpressionBatch::in_background(source.into());
+    batch.push(expression, [&Number(t)]);
+    plugins.evaluate_expressions(&"t1".into(), RuleMode::Live, batch).await.remove(0)
+}
+
 #[tokio::test]
 async fn many_expressions_share_an_instance_and_keep_the_order_of_their_rows() {
     let plugins = start(&PluginLimits::default());
@@ -63,22 +74,26 @@ async fn all_kinds_of_values_pass_and_an_exception_affects_only_its_row() {
 }
 
 #[tokio::test]
-async fn an_expression_that_exceeds_a_limit_is_suspended_alone() {
+async fn an_expression_that_exceeds_a_limit_is_suspended_alone_and_for_one_source() {
     let plugins = start(&PluginLimits { quarantine_faults: 1, quarantine_seconds: 3600, ..PluginLimits::default() });
     let [before, slow, greedy, after] = ["t + 1", EXPONENTIAL, "'x'.repeat(t).length", "t + 2"].map(over_t);
-    let expected = [Ok(Number(2.0)), Err(PluginFault::Deadline), Err(PluginFault::Memory), Ok(Number(3.0))];
+    let expected = [Ok(Number(2.0)), Err(PluginFault::Stopped), Err(PluginFault::Stopped), Ok(Number(3.0))];
     assert_eq!(evaluate(&plugins, &[(&before, 1.0), (&slow, 60.0), (&greedy, 1e8), (&after, 1.0)]).await, expected);
-    // These values would succeed if the expressions were run.
-    assert_eq!(evaluate(&plugins, &[(&before, 1.0), (&slow, 1.0), (&greedy, 1.0), (&after, 1.0)]).await, expected);
-    assert_eq!(evaluate(&plugins, &[(&over_t(EXPONENTIAL), 1.0)]).await, [Ok(Number(0.0))], "in another rule");
+    for (expression, t, fault) in [(&slow, 60.0, PluginFault::Deadline), (&greedy, 1e8, PluginFault::Memory)] {
+        assert_eq!(evaluate_for(&plugins, "bad", expression, t).await, Err(fault.clone()));
+        // This value would succeed if the expression were run.
+        assert_eq!(evaluate_for(&plugins, "bad", expression, 0.0).await, Err(fault));
+        assert_eq!(evaluate_for(&plugins, "good", expression, 0.0).await, Ok(Number(0.0)));
+    }
+    assert_eq!(evaluate_for(&plugins, "bad", &over_t(EXPONENTIAL), 1.0).await, Ok(Number(0.0)), "in another rule");
 }
 
 #[tokio::test]
 async fn a_suspension_ends_by_itself() {
     let plugins = start(&PluginLimits { quarantine_seconds: 0, ..PluginLimits::default() });
     let slow = over_t(EXPONENTIAL);
-    assert_eq!(evaluate(&plugins, &[(&slow, 60.0)]).await, [Err(PluginFault::Deadline)]);
-    assert_eq!(evaluate(&plugins, &[(&slow, 1.0)]).await, [Ok(Number(0.0))]);
+    assert_eq!(evaluate_for(&plugins, "a", &slow, 60.0).await, Err(PluginFault::Deadline));
+    assert_eq!(evaluate_for(&plugins, "a", &slow, 1.0).await, Ok(Number(0.0)));
 }
 
 #[tokio::test]
@@ -89,17 +104,17 @@ async fn rows_that_exceed_the_time_limit_only_together_all_succeed() {
 }
 
 #[tokio::test]
-async fn a_slow_expression_is_found_among_others_and_then_gets_one_row_at_a_time() {
-    // With this limit, no call fails.
-    let plugins = start(&PluginLimits { call_ms: 400, ..PluginLimits::default() });
+async fn a_slow_expression_is_found_among_others_within_its_first_batch() {
+    // With this limit, all rows would fit in one call.
+    let plugins = start(&PluginLimits { call_ms: 4_000, ..PluginLimits::default() });
     let [quick, slow] = ["t + 1", EXPONENTIAL].map(over_t);
-    let rows = [[(&slow, 14.0), (&quick, 1.0)]; 40].concat();
-    evaluate(&plugins, &rows).await;
-    let results = evaluate(&plugins, &rows).await;
+    let results = evaluate(&plugins, &[[(&slow, 18.0), (&quick, 1.0)]; 40].concat()).await;
     assert!(slow.is_slow() && !quick.is_slow());
     assert!(results.iter().skip(1).step_by(2).all(|result| *result == Ok(Number(2.0))));
     assert_eq!(results[0], Ok(Number(0.0)));
-    assert_eq!(results[78], Err(PluginFault::Stopped));
+    assert_eq!(results[2], Err(PluginFault::Stopped));
+    assert_eq!(evaluate(&plugins, &[(&slow, 1.0)]).await, [Err(PluginFault::Stopped)]);
+    assert_eq!(evaluate_for(&plugins, "a", &slow, 1.0).await, Ok(Number(0.0)));
 }
 
 #[tokio::test]

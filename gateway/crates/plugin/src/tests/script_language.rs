@@ -26,7 +26,7 @@ async fn expressions_are_refused_fail_or_give_their_result() {
     let names: Vec<_> = values.keys().collect();
     for ExpressionCase { expression: source, refused, fails, result } in cases {
         let expression = Expression::new(&source, &names);
-        let mut batch = ExpressionBatch::default();
+        let mut batch = ExpressionBatch::in_background("device".into());
         batch.push(&expression, values.values());
         let checked = plugins.check_expressions(&"t1".into(), &[expression]).await.remove(0);
         assert_eq!(checked.is_err(), refused.is_some(), "{source}: {checked:?}");

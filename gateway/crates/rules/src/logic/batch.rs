@@ -11,11 +11,12 @@ use tidegate_base::fast_hash::FastHashMap;
 use tidegate_plugin::{DeviceValue, PluginFault, RuleTrigger};
 
 use super::engine::{RuleEngine, RunningRule};
-use super::evaluator::{Evaluated, Evaluator, ResultCache};
+use super::evaluator::{Evaluator, ResultCache};
 use super::firing::{Effect, Firing, Outcome};
 use super::index::InstanceKey;
 use super::input::{Event, Freshness, QualityReport, Report, TimedEvent};
 use super::instance::next_multiple;
+use super::slow_call::SlowRun;
 use super::state::InstanceState;
 use super::step::Environment;
 use super::totals::DailyTotal;
@@ -51,8 +52,10 @@ impl RuleEngine {
             }
             remaining = rest;
         }
+        batch.engine.fill_added_values();
         batch.run_timers(until_ms, true).await;
         batch.run_waiting(until_ms, MIN_CATCH_UP_CALLS + 2 * inputs.len()).await;
+        self.continue_reviews();
         let mut outcome = std::mem::take(&mut self.environment.outcome);
         drop_superseded_commands(&mut outcome.firings);
         outcome
@@ -281,10 +284,11 @@ impl<E: Evaluator> EventBatch<'_, E> {
             }
             Event::Started { doubt, is_clock_trusted } => self.engine.review_after_start(*doubt, *is_clock_trusted),
             Event::ManualSet(command) => self.engine.announce_manual_set(command),
-            Event::Run { rule, devices } => self.run_by_hand(rule, devices).await,
+            Event::Run { rule, devices, evaluated } => self.run_by_hand(rule, devices, evaluated.as_deref()).await,
             Event::TargetsClosing(targets) => self.engine.secure_targets(targets),
             Event::TargetsReopened => self.restore_secured().await,
             Event::SlowCallFinished(result) => {
+                self.engine.apply_review_result(result);
                 let chain_length = self.engine.apply_slow_result(result);
                 self.follow_firings(chain_length, &mut chained);
             }
@@ -398,27 +402,28 @@ impl<E: Evaluator> EventBatch<'_, E> {
         }
         // These have had no live reading since a restart or an edit.
         for key in self.engine.secured_instances() {
-            let Some(results) = self.current_results(&key).await else { continue };
-            self.engine.step(&key, &results, |step| {
-                step.restore_interrupted();
-            });
+            self.evaluate(&key, Stimulus::Restoration, 0).await;
         }
     }
 
-    async fn run_by_hand(&mut self, rule: &Name, devices: &[Vec<Name>]) {
+    async fn run_by_hand(&mut self, rule: &Name, devices: &[Vec<Name>], evaluated: Option<&SlowRun>) {
         let key = InstanceKey { rule: rule.clone(), instance: Name::default() };
-        let Some(results) = self.current_results(&key).await else { return };
-        self.engine.environment.outcome.run_refusal = self.engine.run_by_hand(&key, devices, &results).err();
-    }
-
-    /// The results of the expressions for the instance's current values. `None` if there is no such instance.
-    async fn current_results(&mut self, key: &InstanceKey) -> Option<Vec<Evaluated>> {
         let engine = &mut *self.engine;
-        let running = engine.rules.get(&key.rule)?;
-        let row = engine.environment.row(&running.rule, running.instances.get(&key.instance)?);
-        let results = self.cache.get(&running.rule, &row, self.evaluator).await;
-        engine.environment.outcome.is_interrupted |= results.contains(&Err(PluginFault::Stopped));
-        Some(results.to_vec())
+        if let Some(SlowRun { row, results }) = evaluated {
+            engine.environment.outcome.run_refusal = engine.run_by_hand(&key, devices, row, results).err();
+            return;
+        }
+        let Some(running) = engine.rules.get(rule) else { return };
+        let Some(instance) = running.instances.get(&key.instance) else { return };
+        let row = engine.environment.row(&running.rule, instance);
+        if row.contains(&None) || !self.evaluator.is_slow(&running.rule) {
+            let results = self.cache.get(&running.rule, &row, self.evaluator).await;
+            if !results.contains(&Err(PluginFault::Stopped)) {
+                engine.environment.outcome.run_refusal = engine.run_by_hand(&key, devices, &row, results).err();
+                return;
+            }
+        }
+        engine.environment.outcome.slow_run = Some(SlowRun { row, results: Vec::new() });
     }
 
     /// Announces the commands of the new firings, and queues their stored values for the rules that read them.

@@ -9,14 +9,14 @@ use tidegate_base::fast_hash::FastHashMap;
 use tidegate_core::site::Calendar;
 
 use super::evaluator::Evaluated;
-use super::firing::{Firing, Outcome};
+use super::firing::Firing;
 use super::index::{InstanceKey, RuleIndex};
 use super::input::DeletedReadings;
-use super::instance::Instance;
+use super::instance::{Instance, Review};
 use super::plugin_states::PluginStates;
-use super::reconciler::{HardwareSwap, Intervention, Reconciler};
+use super::reconciler::{HardwareSwap, Intervention};
 use super::state::InstanceState;
-use super::step::{Environment, InstanceStep, Limits, SharedUsage, StoreCondition};
+use super::step::{Environment, InstanceStep, Limits};
 use super::totals::DailyTotal;
 use super::units::UnitRecord;
 use super::values::LatestValues;
@@ -54,6 +54,11 @@ pub(crate) struct RuleEngine {
     /// A large instance counts as several.
     pub(super) instance_count: usize,
     pub(super) waiting: WaitingSteps,
+    /// The readings that slow rules have skipped and not reviewed yet.
+    pub(super) skipped: WaitingSteps,
+    pub(super) reviews: FastHashMap<InstanceKey, Review>,
+    /// By rule, the indexes of the values that an edit has just added to its waiting steps.
+    pub(super) added_values: BTreeMap<Name, Vec<usize>>,
     /// The instances whose state may have changed.
     dirty: Vec<InstanceKey>,
     /// The removed instances that have a stored state.
@@ -62,23 +67,16 @@ pub(crate) struct RuleEngine {
 
 impl RuleEngine {
     pub(crate) fn new(calendar: Calendar, limits: Limits) -> Self {
-        let usage = SharedUsage::default();
-        let outcome = Outcome::default();
         Self {
-            environment: Environment {
-                calendar,
-                store: StoreCondition::Working,
-                now_ms: i64::MIN,
-                limits,
-                usage,
-                reconciler: Reconciler::default(),
-                outcome,
-            },
+            environment: Environment::new(calendar, limits),
             rules: FastHashMap::default(),
             index: RuleIndex::default(),
             timers: BTreeSet::new(),
             instance_count: 0,
             waiting: WaitingSteps::default(),
+            skipped: WaitingSteps::default(),
+            reviews: FastHashMap::default(),
+            added_values: BTreeMap::new(),
             dirty: Vec::new(),
             removed: BTreeMap::new(),
         }
@@ -128,7 +126,10 @@ impl RuleEngine {
             running.rule = rule;
             return;
         }
-        self.adapt_waiting_to_edit(&rule);
+        let keeps_instances = previous.as_ref().is_some_and(|old| has_same_instances(old, &rule));
+        if let Some(previous) = &previous {
+            self.adapt_waiting_to_edit(previous, &rule, keeps_instances);
+        }
         let mut states = BTreeMap::new();
         for (instance, bytes) in stored {
             match InstanceState::decode(&bytes) {
@@ -137,7 +138,6 @@ impl RuleEngine {
             }
             self.removed.insert(InstanceKey { rule: rule.name.clone(), instance }, bytes);
         }
-        let keeps_instances = self.rules.get(&rule.name).is_some_and(|old| has_same_instances(&old.rule, &rule));
         states.extend(self.unload(&rule.name, keeps_instances.then_some(&*rule)));
         if !rule.has_wildcard() {
             states.entry(Name::default()).or_insert_with(|| (rule.fingerprint, InstanceState::default()));
@@ -180,7 +180,7 @@ impl RuleEngine {
     /// The firings clear the rule's alarms, and switch off what it has switched on.
     pub(crate) fn remove_rule(&mut self, name: &str, now_ms: i64) -> Vec<Firing> {
         self.advance_time(now_ms);
-        self.waiting.retain(name, |_| false);
+        self.retain_waiting(|step| &*step.key.rule != name);
         self.unload(name, None);
         std::mem::take(&mut self.environment.outcome.firings)
     }

@@ -20,7 +20,7 @@ pub(super) type Evaluated = Result<DeviceValue, PluginFault>;
 
 pub(crate) trait Evaluator: Send {
     /// Returns the result of each of the rule's expressions, row after row. No row has an unknown value. An expression
-    /// that turns out to be slow has [`PluginFault::Stopped`] for its remaining rows.
+    /// that is or becomes slow has [`PluginFault::Stopped`] for its remaining rows.
     fn evaluate(&mut self, rows: &[(Arc<Rule>, Row)]) -> impl Future<Output = Vec<Evaluated>> + Send;
 
     fn decide(&mut self, situation: RuleSituation) -> impl Future<Output = Result<RuleDecision, PluginFault>> + Send;
@@ -40,16 +40,19 @@ pub(crate) struct SandboxEvaluator {
     tenant: Tenant,
     mode: RuleMode,
     rule_plugins: HashMap<Name, PluginSlot>,
+    /// The instance for which it works outside the engine.
+    background_instance: Option<Name>,
 }
 
 impl SandboxEvaluator {
     pub(crate) fn new(plugins: Plugins, tenant: Tenant, mode: RuleMode) -> Self {
-        Self { plugins, tenant, mode, rule_plugins: HashMap::new() }
+        Self { plugins, tenant, mode, rule_plugins: HashMap::new(), background_instance: None }
     }
 
-    /// An evaluator for one of the rules.
-    pub(crate) fn for_rule(&self, rule: &Name) -> Self {
+    /// An evaluator for one instance of a rule. It also runs slow expressions, so the engine must not wait for it.
+    pub(crate) fn in_background(&self, rule: &Name, instance: &Name) -> Self {
         let mut evaluator = Self::new(self.plugins.clone(), self.tenant.clone(), self.mode);
+        evaluator.background_instance = Some(instance.clone());
         evaluator.rule_plugins.extend(self.rule_plugins.get(rule).map(|slot| (rule.clone(), slot.clone())));
         evaluator
     }
@@ -71,7 +74,7 @@ impl SandboxEvaluator {
 
 impl Evaluator for SandboxEvaluator {
     async fn evaluate(&mut self, rows: &[(Arc<Rule>, Row)]) -> Vec<Evaluated> {
-        let mut batch = ExpressionBatch::default();
+        let mut batch = self.background_instance.clone().map(ExpressionBatch::in_background).unwrap_or_default();
         for (rule, row) in rows {
             if self.mode == RuleMode::Live {
                 let expressions = rule.expressions().iter().map(|(_, expression)| expression);

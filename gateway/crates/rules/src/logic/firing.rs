@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use tidegate_plugin::DeviceValue;
 
-use super::slow_call::SlowCall;
+use super::slow_call::{SlowCall, SlowRun};
 use crate::spec::{Action, Branch, Name, Rule, Severity, Upkeep, ValueRef, convert, is_off, name_as_text};
 
 /// The start of the type of a rule's alarms and events.
@@ -24,6 +24,8 @@ pub(crate) struct Outcome {
     pub(crate) is_interrupted: bool,
     /// Why a run by hand has done nothing.
     pub(crate) run_refusal: Option<String>,
+    /// A run by hand has done nothing, because its rule is slow. The caller must evaluate this, and repeat the run.
+    pub(crate) slow_run: Option<SlowRun>,
     /// The caller must make these calls, and pass each result back as an event.
     pub(crate) slow_calls: Vec<SlowCall>,
 }

@@ -11,7 +11,7 @@ use tidegate_plugin::DeviceValue;
 use super::firing::Effect;
 use super::index::{InstanceKey, RuleIndex};
 use super::reconciler::Doubt;
-use super::slow_call::SlowResult;
+use super::slow_call::{SlowResult, SlowRun};
 use crate::spec::{Name, Rule, ValueRef};
 
 /// A report that may have waited longer than this says nothing about a pending command.
@@ -42,6 +42,8 @@ pub(crate) enum Event {
         rule: Name,
         /// For each existing device that the rule sets: all its addresses, the usual one first.
         devices: Vec<Vec<Name>>,
+        /// The evaluation that an earlier attempt has asked for.
+        evaluated: Option<Box<SlowRun>>,
     },
     /// Commands may soon no longer reach these targets. While the sender keeps the set, they get only safe values.
     TargetsClosing(Arc<BTreeSet<ValueRef>>),

@@ -8,6 +8,7 @@ use tidegate_core::current_values::cadence::MIN_SILENCE_MS;
 use tidegate_core::site::Calendar;
 use tidegate_plugin::DeviceValue;
 
+use super::firing::Firing;
 use super::input::WrongClock;
 use super::state::{DelayedAction, InstanceState, Urgency};
 use super::values::{LatestValues, MINUTE_MS};
@@ -65,6 +66,16 @@ pub(super) struct Instance {
     pub(crate) fault: Option<String>,
     /// The last time that something was dropped or held up, and why.
     pub(crate) incident: Option<(i64, String)>,
+}
+
+/// A copy of an instance that goes through its skipped readings. See `skipped_readings.rs`.
+pub(super) struct Review {
+    pub(super) instance: Instance,
+    /// Its state before those readings.
+    pub(super) was_active: bool,
+    pub(super) since_ms: Option<i64>,
+    /// Its firings since it has left that state.
+    pub(super) unreported: Vec<Firing>,
 }
 
 impl Instance {

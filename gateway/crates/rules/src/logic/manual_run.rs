@@ -12,6 +12,7 @@ use super::index::InstanceKey;
 use super::input::{Freshness, Report};
 use super::state::{DelayedAction, count_timers};
 use super::step::InstanceStep;
+use super::values::Row;
 use crate::spec::{Branch, Name};
 
 /// A second run within this time is a double tap, which would undo a toggle or press a button twice.
@@ -23,9 +24,14 @@ impl RuleEngine {
         &mut self,
         key: &InstanceKey,
         devices: &[Vec<Name>],
+        row: &Row,
         results: &[Evaluated],
     ) -> Result<(), String> {
-        let Some(planned) = self.step(key, results, |step| step.plan_run(devices)) else { return Ok(()) };
+        let planned = self.step(key, results, |step| {
+            step.queued_row = Some(row.clone());
+            step.plan_run(devices)
+        });
+        let Some(planned) = planned else { return Ok(()) };
         let (branch, actions) = planned?;
         for action in actions.iter().filter(|action| action.after_ms == 0) {
             if let Effect::Set { target, to, .. } = &action.effect {
@@ -38,6 +44,7 @@ impl RuleEngine {
             }
         }
         self.step(key, &[], |step| {
+            step.queued_row = Some(row.clone());
             step.instance.run_ms = Some(step.now_ms);
             if branch == Branch::Then {
                 step.instance.state.fired_ms = step.rule.cooldown_ms.and(Some(step.now_ms));

@@ -35,6 +35,7 @@ mod removal;
 mod restoration;
 #[cfg(test)]
 mod simulation;
+mod skipped_readings;
 mod slow_call;
 mod slow_rules;
 mod startup;
@@ -48,6 +49,7 @@ mod triggers;
 mod units;
 mod unknown_values;
 mod values;
+mod waiting_edits;
 mod waiting_steps;
 
 pub(crate) use self::counted_totals::CountedTotals;
@@ -61,7 +63,7 @@ pub(crate) use self::input::{
 };
 pub use self::reconciler::DesiredStatus;
 pub(crate) use self::reconciler::{Doubt, HardwareSwap};
-pub(crate) use self::slow_call::SlowCall;
+pub(crate) use self::slow_call::{SlowCall, SlowRun};
 pub(crate) use self::status::RuleState;
 pub use self::status::{InstanceStatus, RuleSummary, TimerStatus};
 pub(crate) use self::step::{Limits, StoreCondition};

@@ -70,7 +70,7 @@ impl InstanceStep<'_> {
         let state = &self.instance.state;
         let was_on = |target| self.find_interruption(target).is_some_and(|it| it.was_on);
         let is_suspended = state.overridden_ms.is_some() || state.has_withheld_actions || state.has_backlog;
-        if is_suspended || self.is_state_doubtful() || !state.secured.iter().all(was_on) {
+        if state.secured.is_empty() || is_suspended || self.is_state_doubtful() || !state.secured.iter().all(was_on) {
             return;
         }
         // What an edit has added still waits for a live reading.

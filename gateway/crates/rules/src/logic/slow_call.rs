@@ -10,6 +10,9 @@ use crate::spec::{Name, Rule};
 #[derive(Debug)]
 pub(crate) struct SlowCall {
     pub(crate) rule: Arc<Rule>,
+    pub(crate) instance: Name,
+    /// Whether it is for a skipped reading. A rule has at most one call of each kind in flight.
+    pub(crate) is_review: bool,
     pub(super) id: u64,
     pub(super) request: CallRequest,
 }
@@ -33,4 +36,11 @@ pub(crate) struct SlowResult {
 pub(super) enum CallOutput {
     Expressions(Vec<Result<DeviceValue, PluginFault>>),
     Decision(Result<RuleDecision, PluginFault>),
+}
+
+/// The values with which a user has run a slow rule, and the results of its expressions once they are known.
+#[derive(Clone, Debug)]
+pub(crate) struct SlowRun {
+    pub(super) row: Vec<Option<DeviceValue>>,
+    pub(super) results: Vec<Result<DeviceValue, PluginFault>>,
 }

@@ -11,7 +11,8 @@
 //! - A step leaves its queue in the commit of its results, so a restart neither loses nor repeats it.
 //! - A delayed safe action does not wait in the queue.
 //! - A rule that cannot keep up skips to the newest values of each instance. Those are always evaluated, but after
-//!   `maxLate`, only harmless actions follow.
+//!   `maxLate`, only harmless actions follow. The skipped readings get their alarms and events later
+//!   (`skipped_readings.rs`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,17 +24,17 @@ use tidegate_plugin::{PluginFault, RuleDecision, RuleSituation, RuleTrigger};
 use super::engine::RuleEngine;
 use super::evaluator::{Evaluated, Evaluator};
 use super::index::InstanceKey;
-use super::slow_call::{CallOutput, CallRequest, SlowCall, SlowResult};
+use super::slow_call::{CallOutput, CallRequest, SlowCall, SlowResult, SlowRun};
 use super::state::InstanceState;
 use super::step::InstanceStep;
 use super::triggers::{Reach, Stimulus};
-use super::waiting_steps::{Progress, RuleQueue, WaitingStep};
-use crate::spec::{Name, Rule};
+use super::waiting_steps::{RuleQueue, WaitingStep};
+use crate::spec::{Action, Name, Rule};
 
 /// A rule that is further behind shows a problem.
 const MAX_UNREPORTED_LAG_MS: i64 = 10_000;
-const SKIPPED_READINGS: &str = "skipped readings, because its plugin or expression is too slow for them; make that \
-                                faster, or send fewer readings";
+const SKIPPED_READINGS: &str = "skipped readings, because its plugin or expression is too slow for them; their alarms \
+                                and events come late; make it faster, or send fewer readings";
 
 impl SlowCall {
     /// Returns `None` if the sandbox has not made the call, as when it is stopping.
@@ -52,6 +53,14 @@ impl SlowCall {
     }
 }
 
+impl SlowRun {
+    /// Returns `None` if the sandbox has not made the call.
+    pub(crate) async fn evaluate(self, rule: &Arc<Rule>, evaluator: &mut impl Evaluator) -> Option<Self> {
+        let results = evaluator.evaluate(&[(rule.clone(), self.row.clone())]).await;
+        (!results.contains(&Err(PluginFault::Stopped))).then_some(Self { results, ..self })
+    }
+}
+
 impl RuleEngine {
     /// Adds the stored steps, each with its number. Call it after the rules are inserted.
     pub(crate) fn restore_waiting(&mut self, stored: &BTreeMap<u64, Bytes>) {
@@ -67,13 +76,18 @@ impl RuleEngine {
             if let Some(step) = step.as_ref().filter(|step| !self.has_instance(&step.key)) {
                 self.add_instance(&step.key, InstanceState::default(), false);
             }
-            self.waiting.restore(*number, step);
+            let is_skipped = step.as_ref().is_some_and(|step| step.is_skipped);
+            let queues = if is_skipped { &mut self.skipped } else { &mut self.waiting };
+            queues.restore(*number, step);
+            self.waiting.continue_after(*number);
         }
     }
 
     /// The number and the stored form of each step that has changed since the last call.
     pub(crate) fn take_waiting_changes(&mut self) -> BTreeMap<u64, Bytes> {
-        self.waiting.take_changes()
+        let mut changes = self.waiting.take_changes();
+        changes.append(&mut self.skipped.take_changes());
+        changes
     }
 
     /// Queues an evaluation with the instance's current values.
@@ -96,8 +110,10 @@ impl RuleEngine {
     }
 
     fn skip_to_newest(&mut self, rule: &Name) {
-        if let Some(key) = self.waiting.merge(rule, self.rules[rule].rule.max_late_reading_ms) {
-            self.step(&key, &[], |step| step.record_incident("too_slow", SKIPPED_READINGS.to_owned()));
+        let skipped = self.waiting.merge(rule, self.rules[rule].rule.max_late_reading_ms);
+        if let Some(first) = skipped.first() {
+            self.step(&first.key, &[], |step| step.record_incident("too_slow", SKIPPED_READINGS.to_owned()));
+            self.keep_for_review(rule, skipped);
         }
     }
 
@@ -112,8 +128,7 @@ impl RuleEngine {
         if !self.waiting.get(name)?.has_started() {
             self.catch_up(&rule);
             let queue = self.waiting.get_mut(name)?;
-            let row = queue.first().arguments();
-            if !rule.expressions().is_empty() && !row.contains(&None) {
+            if let Some(row) = queue.pending_arguments(&rule) {
                 let request = CallRequest::Expressions(row.clone());
                 return self.start_call(rule, request);
             }
@@ -131,12 +146,17 @@ impl RuleEngine {
 
     fn start_call(&mut self, rule: Arc<Rule>, request: CallRequest) -> Option<SlowCall> {
         let id = self.waiting.take_number();
-        self.waiting.get_mut(&rule.name)?.progress.call = Some(id);
-        Some(SlowCall { rule, id, request })
+        let queue = self.waiting.get_mut(&rule.name)?;
+        queue.progress.call = Some(id);
+        Some(SlowCall { rule, instance: queue.first().key.instance.clone(), is_review: false, id, request })
     }
 
     /// Skips readings if the rule is far behind, and replaces a first step that is too old by one for the current values.
     fn catch_up(&mut self, rule: &Rule) {
+        // The state of a plugin needs the readings in order, and no equipment depends on this one.
+        if rule.plugin.is_some() && rule.actions.iter().all(Action::notifies) {
+            return;
+        }
         let now_ms = self.environment.now_ms;
         let is_older_than = |step: &WaitingStep, limit_ms: i64| step.is_outdated || now_ms - step.at_ms > limit_ms;
         if self.waiting.get(&rule.name).is_some_and(|it| is_older_than(it.first(), rule.max_late_reading_ms / 2)) {
@@ -183,15 +203,13 @@ impl RuleEngine {
         let WaitingStep { at_ms, is_live, .. } = *first;
         let key = first.key.clone();
         let row = first.row.clone();
-        let results = queue.progress.results.clone().unwrap_or_default();
-        let (results, last_results) =
-            if first.last_readings.is_some() { (&[][..], &results[..]) } else { (&results[..], &[][..]) };
-        self.step(&key, results, |step| {
+        let (results, last_results) = queue.results();
+        self.step(&key, &results, |step| {
             step.now_ms = at_ms.min(step.now_ms);
             step.due_ms = step.now_ms;
             step.queued_row = Some(row);
             let is_live_now = std::mem::replace(&mut step.instance.is_live, is_live);
-            let result = change(step, last_results);
+            let result = change(step, &last_results);
             let has_ended_liveness = is_live && !step.instance.is_live;
             step.instance.is_live = is_live_now && !has_ended_liveness;
             result
@@ -213,26 +231,15 @@ impl RuleEngine {
         });
     }
 
-    /// Keeps the steps of a rule for its new definition if that has the same values. Otherwise, their instances decide as
-    /// after a backlog, because a sensor may not repeat the reading that calls for the safe state.
-    pub(super) fn adapt_waiting_to_edit(&mut self, rule: &Rule) {
-        let (Some(queue), Some(old)) = (self.waiting.get_mut(&rule.name), self.rules.get(&rule.name)) else { return };
-        queue.progress = Progress::default();
-        if old.rule.has_same_row(rule) {
-            return;
-        }
-        let readings = queue.steps().filter(|step| matches!(step.stimulus, Stimulus::Reading(_)));
-        for key in readings.map(|step| step.key.clone()).collect::<Vec<_>>() {
-            self.step(&key, &[], |step| step.instance.state.has_backlog = rule.plugin.is_none());
-        }
-        self.waiting.retain(&rule.name, |_| false);
-    }
-
     /// Removes the steps of all rules for which `change` returns `false`. It may change their times and `is_outdated`.
     pub(super) fn retain_waiting(&mut self, mut change: impl FnMut(&mut WaitingStep) -> bool) {
         for rule in self.waiting.rules() {
             self.waiting.retain(&rule, &mut change);
         }
+        for rule in self.skipped.rules() {
+            self.skipped.retain(&rule, &mut change);
+        }
+        self.reviews.retain(|key, _| self.skipped.has_instance(key));
     }
 
     pub(super) fn lag_problem(&self, rule: &str, now_ms: i64) -> Option<String> {
@@ -266,6 +273,8 @@ impl InstanceStep<'_> {
             is_live: self.instance.is_live,
             chain_length,
             is_outdated: false,
+            is_skipped: false,
+            skipped_from: None,
         }
     }
 

@@ -62,6 +62,18 @@ pub(super) struct Environment {
 }
 
 impl Environment {
+    pub(super) fn new(calendar: Calendar, limits: Limits) -> Self {
+        Self {
+            calendar,
+            store: StoreCondition::Working,
+            now_ms: i64::MIN,
+            limits,
+            usage: SharedUsage::default(),
+            reconciler: Reconciler::default(),
+            outcome: Outcome::default(),
+        }
+    }
+
     pub(super) fn row(&self, rule: &Rule, instance: &Instance) -> Row {
         instance.values.row(rule, &instance.state.totals, &self.calendar, self.now_ms)
     }

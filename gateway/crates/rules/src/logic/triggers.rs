@@ -25,6 +25,8 @@ pub(super) enum Stimulus {
     Update,
     /// A value is unavailable or stale, and so unknown. The rule takes its safe branch even if the report is late.
     Outage,
+    /// Like `Timer`, and then restores the targets that were secured for a change of the set-up.
+    Restoration,
 }
 
 /// Which actions of a branch run.
@@ -107,7 +109,7 @@ impl InstanceStep<'_> {
         self.instance.state.totals.iter_mut().for_each(|total| total.beat(self.now_ms));
         let arrivals = match stimulus {
             Stimulus::Reading(arrivals) => arrivals,
-            Stimulus::Timer | Stimulus::Outage => Arrivals::default(),
+            Stimulus::Timer | Stimulus::Outage | Stimulus::Restoration => Arrivals::default(),
             Stimulus::Update => {
                 if self.wanted_state() != Some(true) {
                     self.instance.state.reset_pending();
@@ -132,6 +134,9 @@ impl InstanceStep<'_> {
         self.instance.last_step_ms = Some(self.now_ms);
         if self.rule.trigger.has_state() {
             self.repeat();
+            if matches!(stimulus, Stimulus::Restoration) {
+                self.restore_interrupted();
+            }
         } else if let (Stimulus::Outage, Some(branch)) = (stimulus, self.rule.on_bad_value) {
             self.fire_safe_commands(branch);
         } else if let Some(due_ms) = self.take_occurrence() {
@@ -476,6 +481,5 @@ impl InstanceStep<'_> {
 
 /// Whether the action only notifies or is safe, whatever the readings are.
 fn is_always_harmless(action: &Action) -> bool {
-    matches!(action.kind, ActionKind::Alarm { .. } | ActionKind::Event { .. })
-        || (action.is_safe() && !action.is_in_sequence)
+    action.notifies() || (action.is_safe() && !action.is_in_sequence)
 }

@@ -48,6 +48,12 @@ impl Arrivals {
         Self(self.0 | other.0)
     }
 
+    /// The set for another list of values. `origins` has the index that each of those had in the present list.
+    pub(super) fn rearranged(self, origins: &[Option<usize>]) -> Self {
+        let bits = origins.iter().map(|origin| origin.map_or(0, |index| self.0 >> index & 1));
+        Self(bits.enumerate().map(|(index, bit)| bit << index).sum())
+    }
+
     pub(super) fn can_trigger(self, rule: &Rule) -> bool {
         self.indexes().any(|index| rule.trigger.reacts_to(index))
     }

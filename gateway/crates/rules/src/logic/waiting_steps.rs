@@ -16,17 +16,18 @@ use tidegate_plugin::{DeviceValue, RuleTrigger};
 use super::evaluator::Evaluated;
 use super::firing::is_default;
 use super::index::InstanceKey;
+use super::state::InstanceState;
 use super::triggers::Stimulus;
 use super::values::Row;
-use crate::spec::Name;
+use crate::spec::{Name, Rule};
 
-/// Limit on the steps of all rules, beyond one for each instance.
+/// Limit on the steps of all rules, beyond one for each instance. The skipped readings have the same limit again.
 pub(super) const MAX_SURPLUS_STEPS: usize = 10_000;
 /// A step with larger values counts as several, so that the limit also bounds memory.
 const VALUE_BYTES_PER_STEP: usize = 256;
 
 /// An evaluation of an instance, with the values that the instance had when it was due.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct WaitingStep {
     pub(super) key: InstanceKey,
     pub(super) at_ms: i64,
@@ -42,6 +43,12 @@ pub(super) struct WaitingStep {
     /// Whether its readings are too old to act on, or of unknown age.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) is_outdated: bool,
+    /// Whether a newer reading has overtaken it, so that it waits for its review.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) is_skipped: bool,
+    /// In the first of the steps that an instance has skipped at once: the state that the instance had then.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(super) skipped_from: Option<Box<InstanceState>>,
 }
 
 impl WaitingStep {
@@ -53,15 +60,17 @@ impl WaitingStep {
     fn weight(&self) -> usize {
         let values = self.row.iter().chain(self.last_readings.iter().flatten());
         let bytes = values.map(|value| size_of_val(value) + value.as_ref().map_or(0, DeviceValue::text_bytes));
-        1 + bytes.sum::<usize>() / VALUE_BYTES_PER_STEP
+        let state = self.skipped_from.as_deref();
+        let state_bytes = state.map_or(0, |state| size_of_val(state) + state.plugin_state.len());
+        1 + (bytes.sum::<usize>() + state_bytes) / VALUE_BYTES_PER_STEP
     }
 
     /// Takes the values of a later step of the same instance, and keeps the reason for either.
     fn merge(&mut self, later: Self, max_late_ms: i64) {
         let stimulus = match (self.stimulus, later.stimulus) {
             (Stimulus::Reading(first), Stimulus::Reading(second)) => Stimulus::Reading(first.union(second)),
-            (earlier @ (Stimulus::Reading(_) | Stimulus::Outage), Stimulus::Timer | Stimulus::Update) => earlier,
-            (Stimulus::Timer, Stimulus::Update) | (Stimulus::Update, Stimulus::Timer) => Stimulus::Timer,
+            (Stimulus::Update, stimulus) | (Stimulus::Timer, stimulus @ Stimulus::Restoration) => stimulus,
+            (earlier, Stimulus::Timer | Stimulus::Update | Stimulus::Restoration) => earlier,
             (_, stimulus) => stimulus,
         };
         // A timer does not make an old reading current.
@@ -117,8 +126,16 @@ impl RuleQueue {
         self.progress.call.is_some() || self.progress.results.is_some()
     }
 
-    pub(super) fn steps(&self) -> impl Iterator<Item = &WaitingStep> {
-        self.steps.iter().map(|(_, step)| step)
+    /// The arguments with which the rule's expressions have yet to be evaluated for the first step, if any.
+    pub(super) fn pending_arguments(&self, rule: &Rule) -> Option<&Row> {
+        let is_pending = self.progress.results.is_none() && !rule.expressions().is_empty();
+        Some(self.first().arguments()).filter(|row| is_pending && !row.contains(&None))
+    }
+
+    /// The results for the first step's values, and those for its last readings. At most one of them has any.
+    pub(super) fn results(&self) -> (Vec<Evaluated>, Vec<Evaluated>) {
+        let results = self.progress.results.clone().unwrap_or_default();
+        if self.first().last_readings.is_some() { (Vec::new(), results) } else { (results, Vec::new()) }
     }
 
     /// About the weight of the steps that merging would remove.
@@ -176,13 +193,22 @@ impl WaitingSteps {
 
     pub(super) fn push(&mut self, step: WaitingStep) {
         let number = self.take_number();
+        self.push_as(number, step);
+    }
+
+    /// Adds a step under a number from other queues, with which these share their storage.
+    pub(super) fn push_as(&mut self, number: u64, step: WaitingStep) {
         self.changes.insert(number, step.encode());
         self.queues.entry(step.key.rule.clone()).or_default().push(number, step);
     }
 
+    /// Makes new steps and calls get higher numbers than this one.
+    pub(super) fn continue_after(&mut self, number: u64) {
+        self.next_number = number;
+    }
+
     /// Adds a stored step, or deletes it if it is `None`. The numbers must ascend.
     pub(super) fn restore(&mut self, number: u64, step: Option<WaitingStep>) {
-        self.next_number = number;
         if let Some(step) = step {
             self.queues.entry(step.key.rule.clone()).or_default().push(number, step);
         } else {
@@ -240,6 +266,21 @@ impl WaitingSteps {
         }
     }
 
+    /// Like [`WaitingSteps::retain`], but `change` may change anything except the key.
+    pub(super) fn rewrite(&mut self, rule: &str, change: impl FnMut(&mut WaitingStep) -> bool) {
+        self.retain(rule, change);
+        let steps = self.queues.get(rule).into_iter().flat_map(|queue| &queue.steps);
+        self.changes.extend(steps.map(|(number, step)| (*number, step.encode())));
+    }
+
+    /// The rule with the most steps, if all steps together exceed the limit.
+    pub(super) fn largest_rule_beyond_limit(&self) -> Option<Name> {
+        if self.queues.values().map(|queue| queue.weight).sum::<usize>() <= MAX_SURPLUS_STEPS {
+            return None;
+        }
+        self.queues.iter().max_by_key(|(_, queue)| queue.weight).map(|(rule, _)| rule.clone())
+    }
+
     /// The rule that has to give way, if there are too many steps.
     pub(super) fn overflowing_rule(&self) -> Option<Name> {
         if self.queues.values().map(RuleQueue::surplus).sum::<usize>() <= MAX_SURPLUS_STEPS {
@@ -248,15 +289,25 @@ impl WaitingSteps {
         self.queues.iter().max_by_key(|(_, queue)| queue.surplus()).map(|(rule, _)| rule.clone())
     }
 
-    /// Merges the steps of each instance into its first one, so that no instance loses its position. Returns an instance
-    /// that has missed a reading.
-    pub(super) fn merge(&mut self, rule: &str, max_late_ms: i64) -> Option<InstanceKey> {
-        let queue = self.queues.get_mut(rule).filter(|queue| queue.counts.len() < queue.steps.len())?;
+    /// Merges the steps of each instance into its first one, so that no instance loses its position. Returns the
+    /// readings that newer ones have replaced, in order for each instance.
+    pub(super) fn merge(&mut self, rule: &str, max_late_ms: i64) -> Vec<WaitingStep> {
+        let mut skipped = Vec::new();
+        let Some(queue) = self.queues.get_mut(rule).filter(|queue| queue.counts.len() < queue.steps.len()) else {
+            return skipped;
+        };
         let started = usize::from(queue.has_started());
         let mut merged: Vec<(u64, WaitingStep)> = Vec::new();
         let mut positions = FastHashMap::default();
-        let mut skipping = None;
+        let mut newest_readings = FastHashMap::default();
         for (index, (number, step)) in std::mem::take(&mut queue.steps).into_iter().enumerate() {
+            match step.stimulus {
+                Stimulus::Reading(_) if index >= started => {
+                    skipped.extend(newest_readings.insert(step.key.instance.clone(), step.clone()));
+                }
+                Stimulus::Outage => skipped.extend(newest_readings.remove(&step.key.instance)),
+                _ => {}
+            }
             let Some(&position) = positions.get(&step.key.instance) else {
                 if index >= started {
                     positions.insert(step.key.instance.clone(), merged.len());
@@ -265,9 +316,6 @@ impl WaitingSteps {
                 continue;
             };
             let (first_number, first) = &mut merged[position];
-            if !matches!(first.stimulus, Stimulus::Timer) && !matches!(step.stimulus, Stimulus::Timer) {
-                skipping.get_or_insert_with(|| step.key.clone());
-            }
             first.merge(step, max_late_ms);
             self.changes.insert(*first_number, first.encode());
             self.changes.insert(number, Bytes::new());
@@ -277,7 +325,7 @@ impl WaitingSteps {
         for (number, step) in merged {
             queue.push(number, step);
         }
-        skipping
+        skipped
     }
 
     pub(super) fn take_changes(&mut self) -> BTreeMap<u64, Bytes> {

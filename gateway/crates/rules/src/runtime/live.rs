@@ -33,7 +33,7 @@ use super::{current_values, firing_times, names};
 use crate::logic::HardwareSwap;
 use crate::logic::{
     Cause, DeletedReadings, DesiredStatus, Doubt, Effect, Event, Firing, Freshness, Limits, RuleEngine,
-    SandboxEvaluator, TimedEvent,
+    SandboxEvaluator, SlowRun, TimedEvent,
 };
 use crate::spec::{Name, Rule};
 
@@ -64,13 +64,15 @@ pub(super) struct PendingRun {
     pub(super) user: String,
     /// The firing, or why there is none.
     pub(super) result: Result<FiringRecord, String>,
+    /// What has to be evaluated first, because the rule is slow.
+    pub(super) slow_run: Option<SlowRun>,
 }
 
 pub(super) struct LiveRules {
     context: Arc<RuleContext>,
     tenant: Tenant,
     pub(super) engine: RuleEngine,
-    evaluator: SandboxEvaluator,
+    pub(super) evaluator: SandboxEvaluator,
     slow_calls: SlowCalls,
     pub(super) states: StateStore,
     devices: KnownDevices,
@@ -324,7 +326,7 @@ impl LiveRules {
     }
 
     /// Lets the next step run a rule for a user.
-    pub(super) async fn add_run(&mut self, rule: &Rule, run: PendingRun) {
+    pub(super) async fn add_run(&mut self, rule: &Rule, run: PendingRun, evaluated: Option<SlowRun>) {
         let app = &self.context.app;
         let mut devices = Vec::new();
         let targets: Vec<_> = rule.set_targets().collect();
@@ -339,7 +341,7 @@ impl LiveRules {
             devices.push(addresses);
         }
         self.run = Some(run);
-        self.events.push(Event::Run { rule: rule.name.clone(), devices });
+        self.events.push(Event::Run { rule: rule.name.clone(), devices, evaluated: evaluated.map(Box::new) });
     }
 
     /// Waits for the next poll if a person's command is queued. The safe command would replace that one, but the rules
@@ -457,8 +459,11 @@ impl LiveRules {
         for reason in outcome.faults {
             rule_faults(reason).increment(1);
         }
-        if let (Some(run), Some(refusal)) = (&mut self.run, outcome.run_refusal) {
-            run.result = Err(refusal);
+        if let Some(run) = &mut self.run {
+            run.slow_run = run.slow_run.take().or(outcome.slow_run);
+            if let Some(refusal) = outcome.run_refusal {
+                run.result = Err(refusal);
+            }
         }
         self.firings.extend(outcome.firings);
         Ok(mem::take(&mut self.firings))

@@ -1,4 +1,6 @@
 //! A user's run of a rule is a step of its own. It is never queued or repeated: the user gets its result.
+//!
+//! A slow rule needs two steps. The first takes its values, and its expressions run between them, without the lock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,6 +9,7 @@ use futures_util::future::BoxFuture;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use tidegate_base::process::fault_points;
 use tidegate_core::error::ApiError;
 use tidegate_core::mixed_batch::store_reaction;
 use tidegate_engine::audit;
@@ -21,6 +24,7 @@ use super::names::with_value_names;
 use super::registry::Rules;
 use super::rule_set::Definition;
 use super::tenant::{TenantRules, own_request};
+use crate::logic::{SandboxEvaluator, SlowRun};
 use crate::spec::{Name, Rule};
 
 /// An earlier step can wait for a disk that hangs. A scene must not run long after its user has given up.
@@ -51,13 +55,40 @@ impl Rules {
                 return Err(refusal(rule, "it is disabled"));
             }
             let rules = self.of_tenant(&principal.tenant).ok_or_else(|| refusal(rule, CHANGED))?;
-            rules.run_by_hand(rule, principal.user.to_string()).await
+            rules.run_by_hand(rule, &principal.user.to_string()).await
         })
     }
 }
 
+/// How a step for a run has ended.
+enum RunAttempt {
+    Started(Box<RuleRun>),
+    NeedsEvaluation(SlowRun, Box<SandboxEvaluator>),
+}
+
 impl TenantRules {
-    async fn run_by_hand(&self, rule: &Arc<Rule>, user: String) -> Result<RuleRun, ApiError> {
+    async fn run_by_hand(&self, rule: &Arc<Rule>, user: &str) -> Result<RuleRun, ApiError> {
+        let mut evaluated = None;
+        loop {
+            match self.attempt_run(rule, user, evaluated).await? {
+                RunAttempt::Started(run) => return Ok(*run),
+                RunAttempt::NeedsEvaluation(run, mut evaluator) => {
+                    fault_points::async_point("slow-rule-call").await;
+                    let run = timeout(STEP_TIMEOUT, run.evaluate(rule, &mut *evaluator)).await.ok().flatten();
+                    let unavailable =
+                        || Problem::unavailable("The rule's expressions are waiting for the sandbox; try again.");
+                    evaluated = Some(run.ok_or_else(unavailable)?);
+                }
+            }
+        }
+    }
+
+    async fn attempt_run(
+        &self,
+        rule: &Arc<Rule>,
+        user: &str,
+        evaluated: Option<SlowRun>,
+    ) -> Result<RunAttempt, ApiError> {
         let app = &self.context.app;
         let locked = timeout(STEP_TIMEOUT, self.steps.clone().lock_owned()).await;
         let mut steps = locked.map_err(|_| Problem::unavailable("The rules are waiting for the store; try again."))?;
@@ -68,7 +99,9 @@ impl TenantRules {
         }
         let mut live = self.begin_step(&mut steps).await?;
         let recorded = live.unsaved.is_none();
-        live.add_run(rule, PendingRun { user, result: Err(CHANGED.to_owned()) }).await;
+        let evaluator = live.evaluator.in_background(&rule.name, &Name::default());
+        let pending = PendingRun { user: user.to_owned(), result: Err(CHANGED.to_owned()), slow_run: None };
+        live.add_run(rule, pending, evaluated).await;
         let mut request = own_request();
         let mut reaction = self.finish_step(&mut steps, live, &set, Vec::new(), &mut request, Vec::new()).await?;
         let run = steps.live.as_mut().and_then(|live| live.run.take()).expect("invariant: a step keeps its run");
@@ -81,6 +114,9 @@ impl TenantRules {
         } else {
             drop(steps);
         }
+        if let Some(slow_run) = run.slow_run {
+            return Ok(RunAttempt::NeedsEvaluation(slow_run, Box::new(evaluator)));
+        }
         match run.result {
             Ok(mut firing) => {
                 for action in &mut firing.actions {
@@ -88,7 +124,7 @@ impl TenantRules {
                         action.outcome.result = Some(CommandState::Pending.into());
                     }
                 }
-                Ok(RuleRun { firing, recorded })
+                Ok(RunAttempt::Started(Box::new(RuleRun { firing, recorded })))
             }
             Err(reason) => {
                 Err(refusal(rule, &with_value_names(app, self.tenant(), rule, &Name::default(), &reason).await))

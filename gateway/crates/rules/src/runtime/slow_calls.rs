@@ -18,8 +18,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The calls of one engine. Dropping it cancels them, so no result reaches an engine that is loaded later.
 pub(super) struct SlowCalls {
-    /// The latest call of each rule.
-    tasks: HashMap<Name, AbortOnDropHandle<()>>,
+    /// The latest call of each rule, and the latest for its review.
+    tasks: HashMap<(Name, bool), AbortOnDropHandle<()>>,
     results: Arc<Mutex<Vec<Event>>>,
     /// Asks for a step.
     wakeup: Arc<Notify>,
@@ -31,8 +31,8 @@ impl SlowCalls {
     }
 
     pub(super) fn start(&mut self, call: SlowCall, evaluator: &SandboxEvaluator) {
-        let rule = call.rule.name.clone();
-        let mut evaluator = evaluator.for_rule(&rule);
+        let key = (call.rule.name.clone(), call.is_review);
+        let mut evaluator = evaluator.in_background(&call.rule.name, &call.instance);
         let results = self.results.clone();
         let wakeup = self.wakeup.clone();
         let task = tokio::spawn(supervised("slow rule", async move {
@@ -45,7 +45,7 @@ impl SlowCalls {
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
         }));
-        self.tasks.insert(rule, AbortOnDropHandle::new(task));
+        self.tasks.insert(key, AbortOnDropHandle::new(task));
     }
 
     pub(super) fn take_results(&mut self) -> Vec<Event> {

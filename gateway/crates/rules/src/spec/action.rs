@@ -116,6 +116,11 @@ pub struct Action {
 }
 
 impl Action {
+    /// Whether it is an alarm or an event.
+    pub(crate) fn notifies(&self) -> bool {
+        matches!(self.kind, ActionKind::Alarm { .. } | ActionKind::Event { .. })
+    }
+
     /// The name by which a plugin chooses the action.
     pub(crate) fn name(&self) -> &str {
         self.path.strip_prefix("actions.").unwrap_or_default()

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::faults::{CONFIRMED, unconfirmed};
-use super::site::{DAY, Site};
+use super::site::{DAY, Site, ms};
 use crate::logic::{Doubt, Event};
 use crate::spec::ValueRef;
 use crate::spec::tests::fields;
@@ -42,6 +42,25 @@ fn a_target_is_restored_without_a_reading_since_a_restart_or_an_edit() {
     interrupt(&mut site, 4);
     site.read("room/t", &[(5, 18)]);
     site.expect(5, &["4 plug off", "4 plug on", "5 fan on"]);
+}
+
+#[test]
+fn a_slow_rule_restores_its_target_from_its_queue_and_after_its_waiting_readings() {
+    let mut site = heating("");
+    site.restart(1);
+    site.evaluator.slow_rules = vec!["rule"];
+    let calls = site.evaluator.calls;
+    interrupt(&mut site, 2);
+    site.expect(2, &["2 plug off"]);
+    assert_eq!(site.evaluator.calls, calls);
+    site.finish_slow_calls(ms(2), usize::MAX);
+    site.expect(2, &["2 plug on"]);
+
+    site.finish(2, "rule", "plug", true, CONFIRMED);
+    site.read("room/t", &[(3, 22)]);
+    interrupt(&mut site, 3);
+    site.finish_slow_calls(ms(3), usize::MAX);
+    site.expect(3, &["3 plug off", "3 plug off"]);
 }
 
 #[test]

@@ -13,7 +13,7 @@ use crate::logic::evaluator::{Evaluated, Evaluator};
 use crate::logic::values::{MINUTE_MS, Row, as_number};
 use crate::logic::{
     CommandResult, DeliveryOptions, Doubt, Effect, Event, FinishedCommand, Firing, Freshness, InstanceKey, Limits,
-    Report, RuleEngine, SlowCall, TimedEvent,
+    Report, RuleEngine, SlowCall, SlowRun, TimedEvent,
 };
 use crate::spec::tests::{fields, guide_rules, parse};
 use crate::spec::{Name, Rule, ValueRef};
@@ -114,6 +114,7 @@ pub(super) struct Site {
     /// The devices that have several addresses.
     pub(crate) addresses: Vec<Vec<Name>>,
     run_refusal: Option<String>,
+    pub(crate) slow_run: Option<SlowRun>,
     rules: BTreeMap<Name, Arc<Rule>>,
     current: BTreeMap<(Name, Name), Report>,
 }
@@ -132,6 +133,7 @@ impl Site {
             writes: 0,
             addresses: Vec::new(),
             run_refusal: None,
+            slow_run: None,
             rules: BTreeMap::new(),
             current: BTreeMap::new(),
         };
@@ -197,6 +199,7 @@ impl Site {
         self.firings.extend(outcome.firings);
         self.faults.extend(outcome.faults);
         self.run_refusal = outcome.run_refusal;
+        self.slow_run = self.slow_run.take().or(outcome.slow_run);
         for change in self.engine.take_changes() {
             self.writes += 1;
             self.stored.insert((change.rule, change.instance), change.bytes);
@@ -204,8 +207,13 @@ impl Site {
         self.stored.retain(|_, bytes| !bytes.is_empty());
         self.desired.extend(self.engine.take_desired_changes());
         self.desired.retain(|_, bytes| !bytes.is_empty());
-        self.waiting.extend(self.engine.take_waiting_changes());
-        self.waiting.retain(|_, bytes| !bytes.is_empty());
+        for (number, bytes) in self.engine.take_waiting_changes() {
+            if bytes.is_empty() {
+                self.waiting.remove(&number);
+            } else {
+                self.waiting.insert(number, bytes);
+            }
+        }
         self.slow_calls.extend(outcome.slow_calls);
     }
 
@@ -235,9 +243,12 @@ impl Site {
         self.process(&[TimedEvent { at_ms: ms(minute), event }], ms(minute));
     }
 
-    /// Runs a rule by hand, and returns why it has refused.
+    /// Runs a rule by hand, and returns why it has refused. For a slow rule, only a second call does the run.
     pub(super) fn run(&mut self, minute: i64, rule: &str) -> Option<String> {
-        self.send(minute, Event::Run { rule: rule.into(), devices: self.addresses.clone() });
+        let evaluated = self.slow_run.take().map(|run| {
+            Box::new(run.evaluate(&self.rules[rule], &mut self.evaluator).now_or_never().flatten().unwrap())
+        });
+        self.send(minute, Event::Run { rule: rule.into(), devices: self.addresses.clone(), evaluated });
         self.run_refusal.take()
     }
 

@@ -7,6 +7,8 @@ use crate::spec::tests::{fields, guide_rules};
 const ALL: usize = usize::MAX;
 const ECHO: &str = "values.x = '*/x'; on = 'x'; when = 'x > 0'; then = [{ event = '{device} {x}' }]";
 const COUNT: &str = "values.x = 'a/x'; plugin.plugin = 'count'; actions.report.store = 'a/count'";
+const GUARD: &str = "values.t = 'a/t'; when = 't > 30'; else = [{ set = 'plug/POWER', to = true }]
+    then = [{ set = 'plug/POWER', to = false }, { alarm = 'Hot {t}' }, { event = 'at {t}' }]";
 
 fn with_slow_rule(text: &str) -> Site {
     let mut site = Site::with(text);
@@ -109,15 +111,99 @@ fn a_reading_that_has_waited_too_long_switches_off_but_not_on() {
 }
 
 #[test]
-fn a_rule_that_cannot_keep_up_skips_to_the_newest_reading_of_each_device() {
+fn a_rule_that_cannot_keep_up_takes_the_newest_reading_of_each_device_first() {
     let mut site = with_slow_rule(ECHO);
     site.read("a/x", &[(0, 1), (0, 2)]);
     site.read("b/x", &[(0, 3), (1, 4)]);
     site.read("a/x", &[(1, 5)]);
     site.finish_slow_calls(ms(1) + 1, ALL);
-    site.expect(2, &["0 a 1", "1 a 5", "1 b 4"]);
+    site.expect(2, &["0 a 1", "1 a 5", "1 b 4", "0 b 3", "0 a 2"]);
     assert!(problem(&site, 2, "rule").contains("skipped readings"));
     assert_eq!(site.faults, ["too_slow"]);
+}
+
+#[test]
+fn a_skipped_excursion_gets_its_alarm_and_switches_nothing_also_after_a_restart() {
+    let with_end = [(0, 20), (0, 21), (0, 35), (0, 36), (0, 22), (1, 23)];
+    let without_end = [(0, 20), (0, 35), (1, 23)];
+    for readings in [&with_end[..], &without_end] {
+        let mut site = with_slow_rule(GUARD);
+        site.read("a/t", readings);
+        site.finish_slow_calls(ms(1) + 1, 2);
+        site.restart(2);
+        site.expect(2, &[]);
+        site.finish_slow_calls(ms(2), ALL);
+        site.expect(2, &["0 MAJOR Hot 35", "0 clear rule:rule", "0 at 35"]);
+        assert!(site.waiting.is_empty());
+    }
+}
+
+#[test]
+fn a_rule_without_a_state_gets_one_alarm_for_a_skipped_excursion() {
+    let mut site = with_slow_rule("values.t = 'a/t'; on = 't'; when = 't > 30'; then = [{ alarm = 'Hot {t}' }]");
+    site.read("a/t", &[(0, 20), (0, 35), (0, 36), (1, 23)]);
+    site.finish_slow_calls(ms(1) + 1, ALL);
+    site.expect(2, &["0 MAJOR Hot 35", "0 clear rule:rule"]);
+}
+
+#[test]
+fn a_plugin_reviews_its_skipped_readings_with_a_copy_of_its_state() {
+    let mut site = with_slow_rule(&format!("{COUNT}; actions.note.event = 'note'"));
+    site.read("a/x", &[(0, 1), (0, 1), (0, 1), (1, 1)]);
+    site.finish_slow_calls(ms(1) + 1, 2);
+    assert_eq!(site.waiting.len(), 2);
+    site.finish_slow_calls(ms(2), ALL);
+    assert!(site.waiting.is_empty());
+    site.expect(5, &[]);
+    site.finish_slow_calls(ms(5), ALL);
+    site.expect(5, &["5 count=2"]);
+}
+
+#[test]
+fn the_newest_reading_switches_off_first_and_its_alarm_stays_open() {
+    let mut site = with_slow_rule(GUARD);
+    site.read("a/t", &[(0, 20), (0, 35), (0, 22), (0, 36), (1, 37)]);
+    site.finish_slow_calls(ms(1) + 1, 2);
+    site.expect(2, &["1 plug off", "1 MAJOR Hot 37", "1 at 37"]);
+    site.finish_slow_calls(ms(2), ALL);
+    site.expect(2, &["0 at 35"]);
+}
+
+#[test]
+fn a_plugin_that_only_notifies_skips_nothing() {
+    let mut site = with_slow_rule(&COUNT.replace("store = 'a/count'", "event = 'count'"));
+    site.read("a/x", &[(0, 1), (0, 1), (0, 1)]);
+    site.finish_slow_calls(ms(3), ALL);
+    site.expect(5, &[]);
+    site.finish_slow_calls(ms(5), ALL);
+    site.expect(5, &["5 3"]);
+}
+
+#[test]
+fn an_edit_of_the_values_and_units_keeps_the_waiting_readings() {
+    let mut site =
+        with_slow_rule("values.x = 'a/x'; units.'a/x' = 'kW'; on = 'x'; when = 'x > 0'; then = [{ event = '{x}' }]");
+    site.read("b/limit", &[(0, 1500)]);
+    site.read("a/x", &[(0, 1), (0, 3), (0, 2)]);
+    let edited = "values = { limit = 'b/limit', power = 'a/x' }; units.'a/x' = 'W'; on = 'power'
+        when = 'power > limit'; then = [{ event = '{power}' }]";
+    site.put(0, "rule", &fields(edited));
+    site.restart(0);
+    site.finish_slow_calls(ms(0), ALL);
+    site.expect(0, &["0 3000", "0 2000"]);
+}
+
+#[test]
+fn a_run_by_hand_is_evaluated_outside_the_engine_with_the_values_that_it_began_with() {
+    let mut site =
+        with_slow_rule("values.t = 'room/t'; then = [{ set = 'valve/level', compute = 't - 1' }, { event = '{t}' }]");
+    site.read("room/t", &[(0, 20)]);
+    assert_eq!(site.run(0, "rule"), None);
+    assert_eq!(site.evaluator.calls, 0);
+    site.read("room/t", &[(0, 30)]);
+    site.expect(0, &[]);
+    assert_eq!(site.run(0, "rule"), None);
+    site.expect(0, &["0 valve 19", "0 20"]);
 }
 
 #[test]
@@ -126,12 +212,14 @@ fn a_flood_is_limited_and_costs_another_slow_rule_nothing() {
     site.put(0, "modest", &fields(&ECHO.replace("*/x", "*/y")));
     site.evaluator.slow_rules.push("modest");
     site.read("b/y", &[(0, 1), (0, 2), (0, 3)]);
-    let reading = |number| Event::Report(report(0, "a/x", if number == 10_004 { 7 } else { 0 }, Freshness::Live));
-    let inputs: Vec<_> = (0..10_005).map(|number| TimedEvent { at_ms: ms(0), event: reading(number) }).collect();
+    let reading = |number| Event::Report(report(0, "a/x", if number == 25_004 { 7 } else { 0 }, Freshness::Live));
+    let inputs: Vec<_> = (0..25_005).map(|number| TimedEvent { at_ms: ms(0), event: reading(number) }).collect();
     site.process(&inputs, ms(0));
-    assert!(site.waiting.len() < 20, "{}", site.waiting.len());
+    assert!(site.waiting.len() < 15_020, "{}", site.waiting.len());
+    assert!(problem(&site, 0, "rule").contains("will never evaluate them"));
     site.finish_slow_calls(ms(0), ALL);
     site.expect(0, &["0 b 1", "0 b 2", "0 b 3", "0 a 7"]);
+    assert!(site.waiting.is_empty());
 }
 
 #[test]
