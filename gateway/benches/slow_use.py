@@ -85,7 +85,8 @@ def set_up_filter(port: int, name: str, device: str, work: int) -> Callable[[], 
 
 
 def set_up_processor(port: int, name: str, device: str, work: int) -> Callable[[], int]:
-    plugin = upload(port, name, "function onMessage({ body })", work, "body")
+    timer = "const intervalSeconds = 60; export function onInterval() { return []; }"
+    plugin = upload(port, name, f"{timer} export function onMessage({{ body }})", work, "body")
     return subscribe_to_readings(port, name, device, {"transforms": [plugin]})
 
 

@@ -55,7 +55,7 @@ impl Rules {
                 return Err(refusal(rule, "it is disabled"));
             }
             let rules = self.of_tenant(&principal.tenant).ok_or_else(|| refusal(rule, CHANGED))?;
-            rules.run_by_hand(rule, &principal.user.to_string()).await
+            rules.run_by_hand(rule, &principal.user).await
         })
     }
 }
