@@ -97,7 +97,9 @@ class Consumer:
     def receive(self) -> Any:
         text, ping, pong = 0x81, 0x89, 0x8A
         has_long_length = 126
-        while True:
+        # Pings keep the socket from timing out.
+        deadline = time.monotonic() + TIMEOUT_SECONDS
+        while time.monotonic() < deadline:
             first_byte, length = self.reader.read(2)
             if length == has_long_length:
                 length = int.from_bytes(self.reader.read(2))
@@ -109,6 +111,7 @@ class Consumer:
                 return json.loads(payload.partition(b"\n\n")[2])
             else:
                 sys.exit(f"the gateway has closed the WebSocket: {payload!r}")
+        sys.exit("an expected message has not arrived")
 
 
 def subscribe(port: int, subscription: Mapping[str, object]) -> Consumer:
