@@ -61,6 +61,18 @@ async fn plugins_see_the_last_good_upload() {
 }
 
 #[tokio::test]
+async fn decoders_and_rule_plugins_cannot_import_lookup() {
+    let gateway = Gateway::shared().await;
+    for world in ["decoder", "driver", "rule"] {
+        for start in ["import { lookup } from 'tidegate';", "import * as t from 'tidegate'; () => t.lookup('a', 1);"] {
+            let request = gateway.call("POST", &format!("{PLUGINS}?name=reader&world={world}"));
+            let script = format!("{start} export function onMessage() {{ return []; }}");
+            request.body("text/javascript", script).await.expect_error(422, "can import `lookup`");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_corrected_table_retries_the_messages_that_are_set_aside() {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;

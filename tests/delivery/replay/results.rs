@@ -12,6 +12,7 @@ use crate::delivery::named_subscriptions::{assert_fails, succeed};
 use crate::delivery::plain_consumers::{connect, named_device, reply};
 use crate::devices::inputs::create_input;
 use crate::harness::{Gateway, Mqtt5Login, PASSWORD, SeededRng};
+use crate::storage::crash::switches::FaultSwitches;
 use crate::storage::history::{HOUR_MS, compact, days_ago, post_all, reading, time_text};
 
 /// Its result depends on every earlier message of the device, and on a key that all devices share.
@@ -302,4 +303,32 @@ async fn listen_prints_a_period_and_exits() {
         gateway.run(&["listen", "--subscription", "hot", "--from", "7d", "--json", "--count", "1"], "");
     assert_eq!(levels(&[serde_json::from_str(&printed).unwrap()]), [3.0]);
     assert!(!succeed(&gateway, "consumer list").contains("hot"));
+}
+
+#[tokio::test]
+async fn a_replay_discards_the_step_during_which_a_script_and_its_table_change() {
+    let switches = FaultSwitches::new();
+    let gateway = switches.gateway().start().await;
+    store_levels(&gateway, &gateway.device("tank").await, 3).await;
+    let site = "[plugins.mixed]\nfile = 'mixed.js'\nworld = 'filter'\n[tables.pair]\nfile = 'pair.csv'\n\
+                [subscriptions.hot]\napis = ['measurements']\nfilters = [{ plugin = 'mixed' }]";
+    fs::write(gateway.path("site.toml"), site).unwrap();
+    // The filter passes only the readings that meet the table of another file.
+    let apply = |number: u32| {
+        let script =
+            format!("import {{ lookup }} from 'tidegate'; export default () => lookup('pair', 'a').file !== {number};");
+        fs::write(gateway.path("mixed.js"), script).unwrap();
+        fs::write(gateway.path("pair.csv"), format!("id,file\na,{number}\n")).unwrap();
+        succeed(&gateway, "apply site.toml");
+    };
+    apply(1);
+    switches.hold("replay-step");
+    let change = async {
+        switches.reached("replay-step").await;
+        apply(2);
+        switches.release("replay-step");
+    };
+    let ((messages, status), ()) = tokio::join!(stream(&gateway, "from=7d"), change);
+    assert!(messages.is_empty(), "{messages:?}");
+    assert!(status.to_string().contains("the plugins were changed"), "{status}");
 }

@@ -1,6 +1,7 @@
 //! Revisions that travel from a centre to real sites. See `docs/reference/rollouts.md`.
 
 use std::fs;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -178,6 +179,106 @@ async fn going_back_restores_tables_with_their_plugins_and_takes_back_access() {
     wait_for_site(&centre, "north", json!({"state": "failed", "running": 1})).await;
     while !endpoint.next().await.text().contains("4711") {}
     assert_eq!(traces(&north).await, [false; 3]);
+}
+
+/// Has the fan report `count`, and checks which row the outputs `dropped` and `staying` add to that reading.
+async fn expect_rows(site: &mut Site, endpoint: &mut MockEndpoint, count: u32, [dropped, staying]: [&str; 2]) {
+    site.report(json!({"Count": count})).await;
+    let mut missing = vec!["/dropped", "/staying"];
+    while !missing.is_empty() {
+        let push = endpoint.next().await;
+        let text = push.text();
+        if text.contains(&format!("\"Count\":{count}")) {
+            let row = if push.path == "/dropped" { dropped } else { staying };
+            assert!(text.contains(row), "{} got {text} without {row}", push.path);
+            missing.retain(|path| push.path != *path);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_dropped_output_keeps_its_tables_during_a_trial_and_as_a_leftover() {
+    let centre = Gateway::start().await;
+    let mut north = Site::managed(&centre, "north", Gateway::builder()).await;
+    let mut endpoint = MockEndpoint::start().await;
+    // Equal uses of a plugin usually share their calls.
+    let output = |name: &str| {
+        let transform = "{ plugin = 'lookup', settings = { table = 'rooms' } }";
+        let uri = endpoint.url(&format!("/{name}"));
+        format!("[outputs.{name}]\nuri = '{uri}'\nformat = 'values'\ntransforms = [{transform}]\n")
+    };
+    let later = format!("{SITE_FILE}[tables.rooms]\nfile = 'rooms.csv'\n{}", output("staying"));
+    let first = format!(
+        "{later}[tables.limits]\nfile = 'limits.csv'\n[plugins.above]\nfile = 'above.js'\n\
+         {}filters = [{{ plugin = 'above' }}]",
+        output("dropped")
+    );
+    // Its state makes the output a leftover.
+    let script = "import { lookup } from 'tidegate'; export default function filter(message, settings, state) { \
+                  state.last = message.values.Count; return state.last > lookup('limits', 'all').limit; }";
+    fs::write(centre.path("above.js"), script).unwrap();
+    fs::write(centre.path("limits.csv"), "id,limit\nall,0\n").unwrap();
+    let roll_out = async |site: &Site, source: &str, room: &str, options: &str| {
+        fs::write(centre.path("rooms.csv"), format!("id,room\nfan,{room}\n")).unwrap();
+        cli(&centre, &create(&centre, source, options)).await;
+        wait_for_json(&site.gateway, "/tidegate/v1/tables/rooms/rows/fan", "", &json!({"room": room})).await;
+    };
+    let kept_tables = async |site: &Site| -> i64 {
+        let mut database = site.gateway.database().await;
+        sqlx::query_scalar("SELECT count(*) FROM kept_table").fetch_one(&mut database).await.unwrap()
+    };
+    roll_out(&north, &first, "attic", "--trial 0 --wait").await;
+
+    roll_out(&north, &later, "cellar", "--trial 1h").await;
+    expect_rows(&mut north, &mut endpoint, 1, ["attic", "cellar"]).await;
+    north.restart().await;
+    expect_rows(&mut north, &mut endpoint, 2, ["attic", "cellar"]).await;
+    assert_eq!(kept_tables(&north).await, 2);
+    cli(&centre, &["rollout", "promote", "1", "--trial", "0", "--wait", "--force"]).await;
+    expect_rows(&mut north, &mut endpoint, 3, ["attic", "attic"]).await;
+    assert_eq!(kept_tables(&north).await, 0);
+
+    roll_out(&north, &first, "garage", "--trial 0 --wait").await;
+    roll_out(&north, &later, "kitchen", "--trial 0 --wait").await;
+    expect_rows(&mut north, &mut endpoint, 4, ["garage", "kitchen"]).await;
+    // The next roll-out makes the site go back from this trial.
+    roll_out(&north, &later, "office", "--trial 1h").await;
+    roll_out(&north, &later, "porch", "--trial 0 --wait").await;
+    expect_rows(&mut north, &mut endpoint, 5, ["garage", "porch"]).await;
+    roll_out(&north, &later, "porch", "--trial 0 --prune --wait").await;
+    assert_eq!(kept_tables(&north).await, 0);
+}
+
+#[tokio::test]
+async fn a_revision_that_adds_a_table_and_its_script_passes_its_trial_under_steady_readings() {
+    let centre = Gateway::start().await;
+    let mut north = Site::managed(&centre, "north", Gateway::builder()).await;
+    let mut endpoint = MockEndpoint::start().await;
+    let source = format!("{SITE_FILE}[outputs.hook]\nuri = '{}'\n", endpoint.url("/"));
+    cli(&centre, &create(&centre, &source, "--trial 0 --wait")).await;
+    let script = "import { lookup } from 'tidegate'; \
+                  export default function filter({ values }) { return values.Count > lookup('limits', 'all').limit; }";
+    fs::write(centre.path("above.js"), script).unwrap();
+    fs::write(centre.path("limits.csv"), "id,limit\nall,0\n").unwrap();
+    let source = format!(
+        "{source}filters = [{{ plugin = 'above' }}]\n[outputs.added]\nuri = '{}'\nfilters = [{{ plugin = 'above' }}]\n\
+         [plugins.above]\nfile = 'above.js'\n[tables.limits]\nfile = 'limits.csv'",
+        endpoint.url("/added")
+    );
+    let arguments = create(&centre, &source, "--trial 2s --wait");
+    let readings = async {
+        for count in 1..u32::MAX {
+            north.publish(json!({"Count": count})).await;
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::select! {
+        _ = cli(&centre, &arguments) => {}
+        () = readings => {}
+    }
+    while endpoint.next().await.path != "/added" {}
+    let plugin = north.gateway.get("/tidegate/v1/plugins/above/versions/1").await.expect(200).json();
+    assert!(plugin["usage"]["faults"].as_object().unwrap().values().all(|count| count == 0), "{plugin}");
 }
 
 #[tokio::test]

@@ -31,9 +31,9 @@ fn site(number: usize, endpoint: &MockEndpoint) -> Value {
     })
 }
 
-/// Waits until the two outputs that every site has have delivered the marker.
+/// Waits until the two outputs that every site has have delivered the marker, and so has a renamed one.
 async fn expect_only_markers(endpoint: &mut MockEndpoint, marker: &str) {
-    let mut missing = vec!["/reader", "/updated"];
+    let mut missing = vec!["/reader", "/updated", "/renamed"];
     while !missing.is_empty() {
         let push = endpoint.next().await;
         assert!(push.text().contains("marker"), "before {marker}, {} got {}", push.path, push.text());

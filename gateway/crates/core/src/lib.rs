@@ -27,6 +27,7 @@ use tidegate_base::locks::KeyedLocks;
 use tidegate_base::message::Tenant;
 use tidegate_broker::Broker;
 use tidegate_engine::routing_table::SubscriptionRoute;
+use tidegate_engine::tables::LoadedTables;
 use tidegate_server::access::ConsumerTokens;
 use tidegate_server::http::shared_state::{HandlerState, SharedState};
 use tokio::sync::{SetOnce, broadcast};
@@ -122,6 +123,8 @@ pub struct App {
     pub binaries: Arc<BlobStore>,
     /// Finds the subscriptions that match a message.
     pub subscription_index: Arc<SubscriptionIndex>,
+    /// The lookup tables, of which a subscription can keep earlier versions.
+    pub loaded_tables: Arc<LoadedTables>,
     /// Announces devices that have a new operation.
     pub new_operations: broadcast::Sender<u64>,
     /// Announces devices whose alarms have changed.
@@ -159,6 +162,7 @@ impl App {
     pub fn deactivate_subscription(&self, tenant: &Tenant, id: u64) {
         self.subscription_index.remove(tenant, id);
         self.routes.remove(tenant, id);
+        self.loaded_tables.release(tenant, id);
     }
 }
 

@@ -70,6 +70,8 @@ pub(super) struct CallOptions {
     stops_if_slow: bool,
     /// Present if the call also serves other uses.
     shared: Option<Arc<SharedCall>>,
+    /// For a copy in a replay or a trial, the item of its original.
+    table_item: Option<u64>,
 }
 
 pub(super) struct InstanceKey {
@@ -176,6 +178,17 @@ impl PluginInstance {
     #[must_use]
     pub fn with_store(mut self, store: Arc<dyn StateStore>) -> Self {
         self.2.store = Some(store);
+        self
+    }
+
+    /// The id of the item whose tables the calls read.
+    pub(super) fn table_item(&self) -> Option<u64> {
+        self.2.table_item.or(self.0.configured_for)
+    }
+
+    /// Returns a handle whose calls read the same tables as those of `original`.
+    pub(super) fn with_tables_of(mut self, original: &Self) -> Self {
+        self.2.table_item = original.table_item();
         self
     }
 

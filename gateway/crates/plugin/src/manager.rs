@@ -200,6 +200,10 @@ impl Plugins {
 
     /// Compiles a script without settings, so that errors are reported at upload and not at first use.
     pub async fn check_script(&self, plugin: Plugin) -> Result<Plugin, PluginError> {
+        if plugin.misuses_lookup() {
+            let reason = "only filters, transforms and processors can import `lookup`; put the rows in the settings";
+            return Err(PluginError::Component { plugin: plugin.id().clone(), reason: reason.to_owned() });
+        }
         let tenant = plugin.id().tenant.clone().unwrap_or_else(|| "edge".into());
         let reason = match self.run_trials(&tenant, &plugin, "", Vec::new()).await {
             Ok(_) => return Ok(plugin),
@@ -356,13 +360,21 @@ impl Plugins {
         plugin: &Plugin,
         settings: &str,
     ) -> Result<TrialRunner, PluginError> {
-        let instance = self.unvalidated_instance(tenant, plugin, settings)?;
-        let live = self
-            .0
-            .pool
-            .start_trial_instance(&instance)
-            .await
-            .map_err(|fault| configure_error(plugin, settings, fault))?;
+        self.start_trial_runner(self.unvalidated_instance(tenant, plugin, settings)?).await
+    }
+
+    /// Like [`Plugins::start_trials`], with the plugin, the settings and the tables of a use.
+    ///
+    /// # Errors
+    /// See [`Plugins::configure`].
+    pub async fn start_trials_of(&self, original: &PluginInstance) -> Result<TrialRunner, PluginError> {
+        let instance = self.unvalidated_instance(original.tenant(), original.plugin(), original.settings())?;
+        self.start_trial_runner(instance.with_tables_of(original)).await
+    }
+
+    async fn start_trial_runner(&self, instance: PluginInstance) -> Result<TrialRunner, PluginError> {
+        let started = self.0.pool.start_trial_instance(&instance).await;
+        let live = started.map_err(|fault| configure_error(instance.plugin(), instance.settings(), fault))?;
         Ok(TrialRunner::new(self.clone(), instance, live))
     }
 
@@ -503,6 +515,13 @@ impl Plugins {
     /// Sets where plugins look up the rows of tables. Only the first call has an effect.
     pub fn set_table_directory(&self, directory: Arc<dyn TableDirectory>) {
         self.0.pool.services().tables.get_or_init(|| directory);
+    }
+
+    /// See [`TableDirectory::items_with_kept_tables`].
+    #[must_use]
+    pub fn items_with_kept_tables(&self, tenant: &Tenant) -> Vec<u64> {
+        let directory = self.0.pool.services().tables.get();
+        directory.map(|directory| directory.items_with_kept_tables(tenant)).unwrap_or_default()
     }
 
     /// Sets the time zone that the tenant's plugins see as the site's. `None` stands for the machine's.

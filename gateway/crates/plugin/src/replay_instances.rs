@@ -28,7 +28,8 @@ impl ReplayInstances {
 
     /// Returns the copy of a filter, transform or processor.
     pub fn copy(&mut self, original: &PluginInstance) -> PluginInstance {
-        self.copies.entry(original.without_permit()).or_insert_with(|| new_copy(&original.0)).clone()
+        let copy = self.copies.entry(original.without_permit()).or_insert_with(|| new_copy(&original.0));
+        copy.clone().with_tables_of(original)
     }
 
     /// The number of distinct copies.

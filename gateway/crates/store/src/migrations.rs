@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 87] = files![
+const FILES: [(&str, &str); 88] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -102,6 +102,7 @@ const FILES: [(&str, &str); 87] = files![
     "0086_rule_first_units",
     "0087_quarantine_per_use",
     "0088_vacated_addresses",
+    "0089_kept_tables",
 ];
 
 /// Every schema version, oldest first, with its SQL embedded in the binary.
@@ -157,7 +158,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 87] = [
+    const RELEASED: [(i64, &str); 88] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -245,5 +246,6 @@ mod tests {
         (86, "6fc097088acf"),
         (87, "c38c20b41b08"),
         (88, "d8424757f81e"),
+        (89, "8f7ef9f5d0e9"),
     ];
 }

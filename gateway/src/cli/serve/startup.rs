@@ -329,6 +329,7 @@ pub(super) async fn start_components(
         external_id_locks: KeyedLocks::new(),
         binaries,
         subscription_index,
+        loaded_tables: tables.loaded().clone(),
         json_trees,
         new_operations: announcement_channel(),
         alarm_changes: tidegate_core::alarms::transaction::change_channel(),

@@ -161,6 +161,7 @@ impl Rendered {
             file_hash: self.file.hash,
             kept: kept.clone(),
             removed: removed.clone(),
+            dropped: removed.clone(),
             data,
             target_loss: self.target_loss,
             trusts_rules: is_legacy,
@@ -245,7 +246,8 @@ pub(super) async fn begin(
     });
     state.pending = None;
     state.is_changing = true;
-    save_audited(app, state, offer, "try", Some(&snapshot(app).await?)).await?;
+    let previous = snapshot(app, &state.current.removed).await?;
+    save_audited(app, state, offer, "try", Some(&previous)).await?;
     fault_points::async_point("revision-stored").await;
     apply_trial(app, Some(rendered)).await
 }
@@ -305,12 +307,10 @@ async fn apply_trial(app: &AdminState, rendered: Option<Rendered>) -> Result<(),
         };
         let mut removed = trial.next.removed.clone();
         let has_trial = offer.options.trial_seconds > 0;
-        // The plugins of a receiver that stays can still read the tables.
-        let keeps_tables = removed.iter().any(|(kind, _)| matches!(kind, ItemKind::Output | ItemKind::Subscription));
-        let stays = |kind: &ItemKind| RECEIVERS.contains(kind) || (keeps_tables && *kind == ItemKind::Table);
-        removed.retain(|(kind, _)| !has_trial || !stays(kind));
+        removed.retain(|(kind, _)| !has_trial || !RECEIVERS.contains(kind));
         let data = if offer.options.prune && !has_trial { DataPolicy::Delete } else { DataPolicy::Keep };
-        let report = rendered.apply(app, &offer, rendered.step(&trial.kept, &removed, data)).await?;
+        let step = RevisionStep { dropped: trial.next.removed.clone(), ..rendered.step(&trial.kept, &removed, data) };
+        let report = rendered.apply(app, &offer, step).await?;
         Ok::<_, Refusal>(rendered.file.warning_lines(report.warnings))
     };
     let result = applying.await;
@@ -383,11 +383,13 @@ async fn go_back(app: &AdminState, trial: Trial) -> Result<(), Refusal> {
         // The restored items name their plugins by the labels in the document.
         let untouched = trial.earlier_items.iter().filter(|item| item.0 != ItemKind::Plugin && !is_touched(item));
         let kept = trial.kept.iter().chain(untouched).cloned().collect();
+        let dropped = added.union(&state(app).current.removed).cloned().collect();
         let step = RevisionStep {
             document,
             file_hash: trial.earlier_file,
             kept,
             removed: added.clone(),
+            dropped,
             data,
             // The failed revision may be the reason why a device does not answer.
             target_loss: TargetLossPolicy::IgnoreUnconfirmed,

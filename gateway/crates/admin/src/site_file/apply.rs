@@ -23,7 +23,7 @@ use super::hash::record_file;
 use super::item_records::{DescribedItems, ItemRecords, described_items};
 use super::journal::{self, ApplyOptions, JournalEntry, PlanSize};
 use super::occasion::Occasion;
-use super::plan::{AttachedFile, ChangeOrder, DataPolicy, ItemNames, PlannedStep, Planner};
+use super::plan::{AttachedFile, ChangeOrder, DataPolicy, ItemNames, PlannedStep, Planner, PruneScope};
 use super::report::{ChangeAction, SiteFileReport};
 use super::{
     bridges, charts, destinations, devices, filter_units, inputs, mqtt_permissions, outputs, plugins, retention, rules,
@@ -57,31 +57,31 @@ pub(super) async fn preview(
     caller: &Caller,
     document: Value,
     options: ApplyOptions,
-    deletable: Option<ItemNames>,
+    scope: Option<PruneScope>,
 ) -> Result<SiteFileReport, DocumentError> {
     audit::skip();
     let _setup_guard = app.setup_locks.lock(caller.principal.tenant.clone()).await;
     let mut compiled_digests = Vec::new();
-    let report =
-        Plan::new(app, caller, document, options, deletable, &mut compiled_digests).await.map(|plan| plan.report);
+    let report = Plan::new(app, caller, document, options, scope, &mut compiled_digests).await.map(|plan| plan.report);
     delete_unused_code(app, compiled_digests).await;
     report
 }
 
-/// Applies a site file to the caller's tenant, and returns the report. `deletable` limits what pruning deletes. It must run
+/// Applies a site file to the caller's tenant, and returns the report. `scope` limits what pruning deletes. It must run
 /// to completion.
 pub(super) async fn apply(
     app: &AdminState,
     caller: &Caller,
     document: Value,
     options: ApplyOptions,
-    deletable: Option<ItemNames>,
+    scope: Option<PruneScope>,
 ) -> Result<SiteFileReport, DocumentError> {
     let _setup_guard = app.setup_locks.lock(caller.principal.tenant.clone()).await;
-    let entry = JournalEntry::new(caller, &document, options);
+    let mut entry = JournalEntry::new(caller, &document, options);
+    entry.dropped = scope.as_ref().map(|scope| scope.dropped.clone()).unwrap_or_default();
     let mut compiled_digests = Vec::new();
     let applying = async {
-        let plan = Plan::new(app, caller, document, options, deletable, &mut compiled_digests).await?;
+        let plan = Plan::new(app, caller, document, options, scope, &mut compiled_digests).await?;
         Ok(plan.execute(entry).await?)
     };
     let report = applying.await;
@@ -101,8 +101,8 @@ pub(super) async fn resume(app: &AdminState, tenant: &Tenant) -> Result<(), Docu
         options.target_loss = TargetLossPolicy::Unattended;
     }
     let finishing = async {
-        let plan =
-            Plan::new(app, &caller, entry.document, options, Some(entry.deletions), &mut compiled_digests).await?;
+        let scope = PruneScope { deletable: entry.deletions, dropped: entry.dropped };
+        let plan = Plan::new(app, &caller, entry.document, options, Some(scope), &mut compiled_digests).await?;
         let secured = plan.secure_targets().await?;
         plan.size.admission(journal_bytes).enter(plan.run_and_delete_journal(secured)).await?;
         tracing::info!(%tenant, "finished an interrupted site file");
@@ -127,7 +127,7 @@ impl<'a> Plan<'a> {
         caller: &'a Caller,
         mut document: Value,
         options: ApplyOptions,
-        accepted_deletions: Option<ItemNames>,
+        scope: Option<PruneScope>,
         compiled_digests: &mut Vec<String>,
     ) -> Result<Self, DocumentError> {
         let mut errors = FieldErrors::default();
@@ -140,7 +140,10 @@ impl<'a> Plan<'a> {
         // The notes count waiting messages.
         app.writer.flush_acknowledgements().await;
         let mut planner = Planner::new(app, caller, options.prune, errors);
-        planner.accepted_deletions = accepted_deletions;
+        if let Some(PruneScope { deletable, dropped }) = scope {
+            planner.accepted_deletions = Some(deletable);
+            planner.dropped = dropped;
+        }
         let records = ItemRecords::load(app, &caller.principal.tenant).await.map_err(ApiError::from)?;
         let mut described = described_items(&items);
         records.keep_disabled(&mut planner, options.occasion, &mut items, &mut described);
@@ -342,6 +345,7 @@ async fn plan(
     outputs::prune(planner);
     subscriptions::prune(planner).await?;
     tables::prune(planner, undescribed_tables);
+    tables::check_kept_tables(planner);
     topics::plan_and_prune(planner, topic_items);
     streams::prune(planner, &file_streams);
     plugins::prune(planner, &catalog);

@@ -59,6 +59,9 @@ pub(super) struct JournalEntry {
     pub(super) files: Vec<AttachedFile>,
     pub(super) options: ApplyOptions,
     pub(super) deletions: ItemNames,
+    /// See [`super::plan::Planner::dropped`].
+    #[serde(default)]
+    pub(super) dropped: ItemNames,
     user: String,
     roles: String,
 }
@@ -70,6 +73,7 @@ impl JournalEntry {
             files: Vec::new(),
             options,
             deletions: ItemNames::new(),
+            dropped: ItemNames::new(),
             user: caller.principal.user.to_string(),
             roles: caller.principal.roles.to_string(),
         }

@@ -24,6 +24,7 @@ use super::plan::{Planner, SiteFileChange};
 use super::plugin_refs::{PluginCatalog, PluginLabels};
 use super::secrets::{SecretForm, SecretPath};
 use super::streams::SiteFileStreams;
+use super::table_step::add_kept_tables;
 use crate::AdminState;
 use crate::api::outputs::powers::{active_powers, powers};
 use crate::api::outputs::queues::changes;
@@ -97,9 +98,9 @@ pub(super) async fn plan(
         planner.used.extend(target.stream_name().map(|stream| (ItemKind::Stream, stream.to_owned())));
 
         let current_fields = current.as_ref().map(|output| {
-            let settings = output.settings();
-            let mut fields = canonical(&settings.target, settings.paused);
+            let mut fields = canonical(&output.settings().target, output.settings().paused);
             fields.extend(output_queues::active_fields(app, output, |named| catalog.canonical(named)));
+            add_kept_tables(app, tenant, output.id, &mut fields);
             fields
         });
         let mut desired = canonical(&target, paused);

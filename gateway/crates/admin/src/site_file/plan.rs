@@ -34,6 +34,20 @@ use crate::api::rules::validation::PlannedCommands;
 /// The kinds and names of items, as a report has them.
 pub(crate) type ItemNames = BTreeSet<(ItemKind, String)>;
 
+/// Limits pruning, for a revision or an interrupted file.
+pub(super) struct PruneScope {
+    /// See [`Planner::accepted_deletions`].
+    pub(super) deletable: ItemNames,
+    /// See [`Planner::dropped`].
+    pub(super) dropped: ItemNames,
+}
+
+fn contains_item(names: &ItemNames, kind: ItemKind, name: &str) -> bool {
+    // The names of outputs and subscriptions can be followed by a topic or device in parentheses.
+    let plain_name = name.split_once(" (").filter(|_| kind.allows_arrays()).map_or(name, |(plain, _)| plain);
+    [name, plain_name].iter().any(|name| names.contains(&(kind, (*name).to_owned())))
+}
+
 /// The file of a plugin or a lookup table in a site file.
 #[derive(Serialize, Deserialize)]
 pub(super) struct AttachedFile {
@@ -147,6 +161,8 @@ pub(super) struct Planner<'a> {
     pub(super) occasion: Occasion,
     /// The only items that may be deleted: those that a revision drops, or those of the first plan of an interrupted file.
     pub(super) accepted_deletions: Option<ItemNames>,
+    /// The items that belong to another revision, including those that may not be deleted yet.
+    pub(super) dropped: ItemNames,
     /// See [`super::journal::ApplyOptions::trusts_rules`].
     pub(super) trusts_rules: bool,
     /// The new filters whose units are checked after the devices are planned, each with the path of its settings.
@@ -201,6 +217,7 @@ impl<'a> Planner<'a> {
             prune,
             occasion: Occasion::default(),
             accepted_deletions: None,
+            dropped: ItemNames::new(),
             trusts_rules: false,
             comparing_filters: Vec::new(),
             data: DataPolicy::Delete,
@@ -267,11 +284,7 @@ impl<'a> Planner<'a> {
 
     /// Whether the plan deletes or disables this item, if the site file does not describe it.
     pub(super) fn prunes(&self, kind: ItemKind, name: &str) -> bool {
-        // The names of outputs and subscriptions can be followed by a topic or device in parentheses.
-        let plain_name = name.split_once(" (").filter(|_| kind.allows_arrays()).map_or(name, |(plain, _)| plain);
-        let accepts =
-            |names: &ItemNames| [name, plain_name].iter().any(|name| names.contains(&(kind, (*name).to_owned())));
-        self.prune && self.accepted_deletions.as_ref().is_none_or(accepts)
+        self.prune && self.accepted_deletions.as_ref().is_none_or(|names| contains_item(names, kind, name))
     }
 
     /// Whether the plan may delete history, plugin state, dead letters and messages.
@@ -332,10 +345,10 @@ impl<'a> Planner<'a> {
     ) -> Option<SiteFileChange> {
         let change = self.prune(kind, name, must_stay);
         let route = self.app.routes.get(self.tenant, id);
-        if change.is_some() {
-            self.table_step.deleted_routes.extend(route);
+        if change.is_some() || contains_item(&self.dropped, kind, name) {
+            self.table_step.dropped_routes.extend(route);
         } else if self.prunes(kind, name) {
-            self.table_step.leftover_routes.extend(route);
+            self.table_step.staying_routes.extend(route);
         }
         change
     }

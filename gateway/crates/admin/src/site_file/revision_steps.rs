@@ -20,6 +20,7 @@ use super::occasion::Occasion;
 pub(crate) use super::output_series::mark_legacy_outputs;
 pub(crate) use super::plan::DataPolicy;
 pub(crate) use super::plan::ItemNames;
+use super::plan::PruneScope;
 use super::plugins::PluginForm;
 pub(crate) use super::rules::set_default_rule_unit;
 use super::secrets::SecretForm;
@@ -120,10 +121,22 @@ pub(crate) async fn outline(app: &AdminState) -> Result<Value, ApiError> {
 }
 
 /// A site file that restores the present set-up. It has the secrets.
-pub(crate) async fn snapshot(app: &AdminState) -> Result<Value, ApiError> {
+///
+/// It leaves out the `leftovers` that have kept tables, because it would pair their plugins with its own tables.
+pub(crate) async fn snapshot(app: &AdminState, leftovers: &ItemNames) -> Result<Value, ApiError> {
     let caller = caller(app);
     let _setup_guard = app.setup_locks.lock(caller.principal.tenant.clone()).await;
     let mut document = describe(app, &caller, PluginForm::Content, SecretForm::Plain).await?;
+    let tenant = &caller.principal.tenant;
+    for route in app.routes.list(tenant) {
+        let item = match route.topic.owning_output() {
+            Some(output) => (ItemKind::Output, output.to_owned()),
+            None => (ItemKind::Subscription, route.topic.name.to_string()),
+        };
+        if leftovers.contains(&item) && !app.tables.loaded().kept_by(tenant, route.id).is_empty() {
+            remove_item(&mut document, &item);
+        }
+    }
     // Without the table, the time would stay as it is then.
     if document["retention"].is_null() {
         document["retention"] = json!({});
@@ -140,6 +153,16 @@ pub(crate) async fn snapshot(app: &AdminState) -> Result<Value, ApiError> {
     Ok(document)
 }
 
+fn remove_item(document: &mut Value, (kind, name): &ItemName) {
+    let mut path = kind.section().to_vec();
+    path.extend((!kind.is_single_table()).then_some(name.as_str()));
+    let key = path.pop().expect("invariant: a section has a name");
+    let parent = path.iter().try_fold(document, |table, name| table.get_mut(name));
+    if let Some(table) = parent.and_then(Value::as_object_mut) {
+        table.remove(key);
+    }
+}
+
 /// One application of a revision, or of the set-up from before it.
 pub(crate) struct RevisionStep {
     pub(crate) document: Value,
@@ -148,6 +171,8 @@ pub(crate) struct RevisionStep {
     pub(crate) kept: ItemNames,
     /// The items to delete, unless the document describes them.
     pub(crate) removed: ItemNames,
+    /// The items in `removed`, and the others that belong to another revision but must stay for now.
+    pub(crate) dropped: ItemNames,
     pub(crate) data: DataPolicy,
     pub(crate) target_loss: TargetLossPolicy,
     /// See [`ApplyOptions::trusts_rules`].
@@ -157,25 +182,19 @@ pub(crate) struct RevisionStep {
 impl RevisionStep {
     /// It must run to completion.
     pub(crate) async fn apply(self, app: &AdminState) -> Result<SiteFileReport, DocumentError> {
-        let (document, options, deletable) = self.into_request();
-        apply::apply(app, &caller(app), document, options, Some(deletable)).await
+        let (document, options, scope) = self.into_request();
+        apply::apply(app, &caller(app), document, options, Some(scope)).await
     }
 
     pub(crate) async fn preview(self, app: &AdminState) -> Result<SiteFileReport, DocumentError> {
-        let (document, options, deletable) = self.into_request();
-        apply::preview(app, &caller(app), document, options, Some(deletable)).await
+        let (document, options, scope) = self.into_request();
+        apply::preview(app, &caller(app), document, options, Some(scope)).await
     }
 
-    fn into_request(self) -> (Value, ApplyOptions, ItemNames) {
-        let Self { mut document, file_hash, kept, removed, data, target_loss, trusts_rules } = self;
-        for (kind, name) in &kept {
-            let mut path = kind.section().to_vec();
-            path.extend((!kind.is_single_table()).then_some(name.as_str()));
-            let key = path.pop().expect("invariant: a section has a name");
-            let parent = path.iter().try_fold(&mut document, |table, name| table.get_mut(name));
-            if let Some(table) = parent.and_then(Value::as_object_mut) {
-                table.remove(key);
-            }
+    fn into_request(self) -> (Value, ApplyOptions, PruneScope) {
+        let Self { mut document, file_hash, kept, removed, dropped, data, target_loss, trusts_rules } = self;
+        for item in &kept {
+            remove_item(&mut document, item);
         }
         // These are pruned only if the file has their section.
         for section in ["devices", "tables"] {
@@ -188,8 +207,8 @@ impl RevisionStep {
             Some((plugin, _)) if *kind == ItemKind::Plugin => (*kind, plugin.to_owned()),
             _ => (*kind, name.clone()),
         };
-        let deletable = removed.difference(&kept).map(to_deletable).collect();
+        let scope = PruneScope { deletable: removed.difference(&kept).map(to_deletable).collect(), dropped };
         let occasion = Occasion::Revision;
-        (document, ApplyOptions { prune: true, file_hash, occasion, data, target_loss, trusts_rules }, deletable)
+        (document, ApplyOptions { prune: true, file_hash, occasion, data, target_loss, trusts_rules }, scope)
     }
 }

@@ -24,6 +24,7 @@ use super::plan::{Planner, SiteFileChange};
 use super::planned_plugin::PlannedPluginRef;
 use super::plugin_refs::{PluginCatalog, PluginLabels};
 use super::subscription_source::SubscriptionSource;
+use super::table_step::add_kept_tables;
 use crate::AdminState;
 use crate::api::plugins::usage::{state_ends_with_settings, with_changed_settings};
 use crate::monitoring::status::unread_messages;
@@ -70,7 +71,9 @@ pub(super) async fn plan(
         let mut desired = render(&subscription, &extension);
         add_plugin_lists(&mut desired, lists.each_ref().map(Vec::as_slice), PlannedPluginRef::canonical);
         let current_fields = current.map(|(subscription, route)| {
-            render_with_plugins(subscription, &route.extension, |named| catalog.canonical(named))
+            let mut fields = render_with_plugins(subscription, &route.extension, |named| catalog.canonical(named));
+            add_kept_tables(app, tenant, subscription.id, &mut fields);
+            fields
         });
         let label = label(&name, &source, non_persistent);
         let Some(mut change) = planner.compare(KIND, &label, current_fields.as_ref(), &desired) else { continue };

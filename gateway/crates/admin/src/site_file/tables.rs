@@ -14,7 +14,7 @@ use tidegate_server::http::caller::Caller;
 use super::PLUGIN_CONTENT;
 use super::document::{ItemKind, SiteFileItem};
 use super::field_errors::{DocumentPath, Fields};
-use super::plan::{AttachedFile, Planner, SiteFileChange};
+use super::plan::{AttachedFile, DataPolicy, Planner, SiteFileChange};
 use super::plugins::PluginForm;
 use crate::AdminState;
 
@@ -51,7 +51,8 @@ pub(super) async fn plan(planner: &mut Planner<'_>, items: Option<Vec<SiteFileIt
                 planner.warnings.add(&path.join("file"), warning);
             }
             planned_sizes.insert(upload.name.clone(), size);
-            app.tables.check_capacity(tenant, &planned_sizes).inspect_err(|_| planner.is_blocked_by_upload = true)
+            let checked = app.tables.check_capacity(tenant, &planned_sizes, &[]);
+            checked.inspect_err(|_| planner.is_blocked_by_upload = true)
         });
         if let Err(reason) = checked {
             planner.errors.add(&path.join("file"), reason);
@@ -67,16 +68,31 @@ pub(super) async fn plan(planner: &mut Planner<'_>, items: Option<Vec<SiteFileIt
         }
     }
     planner.table_step.may_change_tables = !prunable.is_empty() || !planner.table_step.tables.uploads.is_empty();
+    planner.table_step.sizes = planned_sizes;
     Ok(prunable)
 }
 
 /// Call this after the subscriptions and outputs are pruned.
 pub(super) fn prune(planner: &mut Planner<'_>, names: Vec<String>) {
     for name in names {
-        let must_stay = planner.table_step.leftover_routes.iter().any(|route| may_read_table(route, &name))
+        let must_stay = planner.table_step.staying_routes.iter().any(|route| may_read_table(route, &name))
             || check_table_change(planner.app, &planner.caller.principal, &name).is_err();
         let Some(change) = planner.prune(KIND, &name, must_stay) else { continue };
         planner.add_to_table_step(change).tables.deletions.push(name);
+    }
+}
+
+/// Checks that the memory also holds the tables that dropped subscriptions and outputs keep. They keep them only for a
+/// moment if their data may be deleted, and going back must not be refused.
+pub(super) fn check_kept_tables(planner: &mut Planner<'_>) {
+    let step = &planner.table_step;
+    if planner.data != DataPolicy::Keep || planner.is_blocked_by_upload || step.sizes.is_empty() {
+        return;
+    }
+    if let Err(reason) = planner.app.tables.check_capacity(planner.tenant, &step.sizes, &step.dropped_routes) {
+        let message =
+            format!("dropped outputs or subscriptions keep the earlier tables; remove those items first: {reason}");
+        planner.errors.add(&DocumentPath::default().join("tables"), message);
     }
 }
 

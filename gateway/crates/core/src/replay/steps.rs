@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use tidegate_base::message::Tenant;
+use tidegate_base::process::fault_points;
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_engine::backlog::{ReplayedMessage, TopicMessage};
 use tidegate_engine::pipeline::{EvaluationError, ReplayEvaluator, ReplayPurpose, ReplayResult};
@@ -157,6 +158,7 @@ impl Replay {
         let mut bytes = 0;
         let progress_before = self.progress.clone();
         let mut result = if self.is_outdated() { Err(self.outdated_error()) } else { Ok(()) };
+        fault_points::async_point("replay-step").await;
         // Stop at half the number, so that the last batches do not become tiny.
         while result.is_ok()
             && self.progress.outcome.is_none()

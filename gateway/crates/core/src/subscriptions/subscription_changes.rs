@@ -15,7 +15,7 @@ use tidegate_engine::routing_table::SubscriptionRoute;
 use tidegate_engine::subscription_extension::{PluginPosition, SubscriptionExtension};
 use tidegate_engine::subscription_plugin_loader::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
 use tidegate_engine::tables::PreparedTables;
-use tidegate_engine::writer::{Change, WriteError};
+use tidegate_engine::writer::WriteError;
 use tidegate_store::{Statement, Value};
 
 use super::queues;
@@ -147,13 +147,14 @@ pub fn update<'a>(
     })
 }
 
-/// Updates and deletes subscriptions in the commit of the tables that they read, and between the same two messages.
+/// Updates subscriptions in the commit of the tables that they read, and between the same two messages. Those with the
+/// ids in `dropped` keep the present tables.
 pub fn change_with_tables<'a>(
     app: &'a App,
     tenant: &'a Tenant,
     updates: Vec<PreparedUpdate>,
-    deletions: Vec<u64>,
-    tables: &'a PreparedTables<'_>,
+    dropped: Vec<u64>,
+    mut tables: PreparedTables<'a>,
 ) -> BoxFuture<'a, Result<(), SubscriptionError>> {
     Box::pin(async move {
         let _subscription_guard = app.subscription_lock.lock().await;
@@ -161,28 +162,13 @@ pub fn change_with_tables<'a>(
         for update in updates {
             routes.push(update.into_route_change(app, tenant).await?);
         }
-        let updated_ids = routes.iter().map(|change| change.route.id).collect();
-        let mut rows = tables.audit_and_build_rows();
-        for subscription in deletions.iter().filter_map(|id| app.subscription_index.get(tenant, *id)) {
-            // The deletion of the output has its own entry.
-            if !subscription.belongs_to_output() {
-                subscription.audit_change(active_view(app, tenant, subscription.id), None);
-            }
-            rows.join_rows(Change::deleting_rows(vec![delete_statement(subscription.id)]));
-        }
-        let activate_tables = tables.activation();
-        let index = app.subscription_index.clone();
-        let routing_table = app.routes.clone();
-        let owner = tenant.clone();
-        let activate = Box::new(move || {
-            for id in deletions {
-                index.remove(&owner, id);
-                routing_table.remove(&owner, id);
-            }
-            activate_tables();
-        });
+        let updated_ids: Vec<u64> = routes.iter().map(|change| change.route.id).collect();
+        tables.release(&updated_ids);
+        let dropped: Vec<_> = dropped.into_iter().filter_map(|id| app.routes.get(tenant, id)).collect();
+        tables.keep_for(&dropped);
+        let rows = tables.audit_and_build_rows();
+        let activate = Box::new(tables.activation());
         app.pipeline.change_jointly(tenant, JointChange { routes, rows, activate }).await?;
-        queues::remove_orphaned(app).await;
         retry_held(app, tenant, updated_ids);
         Ok(())
     })

@@ -47,6 +47,8 @@ struct CallKey<'a> {
     after_fault: AfterFault,
     /// A slow use runs on another thread, and must not take equal uses with it.
     is_slow: bool,
+    /// The subscription, if it reads other versions of the tables than the rest.
+    kept_tables: Option<u64>,
 }
 
 /// How a call treats the later messages of a source once the plugin has failed on one.
@@ -76,6 +78,7 @@ impl<'a> CallKey<'a> {
         world: World,
         step: usize,
         on_fault: OnFault,
+        kept_tables: Option<u64>,
     ) -> impl Iterator<Item = Self> {
         let route = &*routed.route;
         let canary = route.canary_for(world, step, &routed.message.source);
@@ -92,6 +95,7 @@ impl<'a> CallKey<'a> {
             state: instance.uses_store().then(|| (route.id, StateScope::of_step(route, world, step))),
             after_fault,
             is_slow: instance.is_slow(),
+            kept_tables,
         });
         let canary = canary.map(|canary| Self {
             instance: &canary.instance,
@@ -99,6 +103,7 @@ impl<'a> CallKey<'a> {
             state: StateScope::of_canary(route).filter(|_| canary.instance.uses_store()).map(|scope| (route.id, scope)),
             after_fault: AfterFault::Continue,
             is_slow: canary.instance.is_slow(),
+            kept_tables,
         });
         current.into_iter().chain(canary)
     }
@@ -120,9 +125,12 @@ impl PipelineState {
         let due =
             routed.iter().enumerate().filter(|(_, routed)| routed.outcome == RouteOutcome::Passed && is_due(routed));
         let mut policies = FastHashMap::default();
+        let with_kept_tables =
+            routed.first().map(|first| self.plugins.items_with_kept_tables(&first.message.tenant)).unwrap_or_default();
         for (routed_index, routed) in due {
             let on_fault = *policies.entry(routed.route.id).or_insert_with(|| routed.route.on_fault(&self.topics));
-            for key in CallKey::for_message(routed, world, step, on_fault) {
+            let kept_tables = with_kept_tables.contains(&routed.route.id).then_some(routed.route.id);
+            for key in CallKey::for_message(routed, world, step, on_fault, kept_tables) {
                 let instance = key.instance;
                 let call = *call_indexes.entry(key).or_insert_with_key(|key| {
                     calls.push((key.after_fault.apply_to(instance).stopping_if_slow(routed.is_foreground), Vec::new()));

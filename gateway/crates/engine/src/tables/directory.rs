@@ -1,6 +1,6 @@
 //! The tables that plugins see, in a gateway and without one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use parking_lot::RwLock;
@@ -61,7 +61,27 @@ pub struct LoadedTables {
     pub(super) budget: MemoryBudget,
 }
 
-type TablesByTenant = FastHashMap<Tenant, BTreeMap<String, Arc<StoredTable>>>;
+type TablesByTenant = FastHashMap<Tenant, TenantTables>;
+type TablesByName = BTreeMap<String, Arc<StoredTable>>;
+
+#[derive(Default)]
+struct TenantTables {
+    current: TablesByName,
+    /// The earlier versions that subscriptions read instead, by their ids. See `kept.rs`.
+    kept: BTreeMap<u64, TablesByName>,
+}
+
+impl TenantTables {
+    /// Returns a table that several subscriptions keep only once.
+    fn distinct_kept(&self) -> impl Iterator<Item = &Arc<StoredTable>> {
+        let mut seen = HashSet::new();
+        self.kept.values().flat_map(BTreeMap::values).filter(move |table| seen.insert(Arc::as_ptr(table)))
+    }
+
+    fn bytes(&self) -> usize {
+        self.current.values().chain(self.distinct_kept()).map(|table| table.size()).sum()
+    }
+}
 
 impl LoadedTables {
     pub(super) fn new(budget: MemoryBudget) -> Self {
@@ -70,31 +90,62 @@ impl LoadedTables {
 
     /// The table with this name.
     pub fn get(&self, tenant: &Tenant, name: &str) -> Option<Arc<StoredTable>> {
-        self.by_tenant.read().get(tenant)?.get(name).cloned()
+        self.by_tenant.read().get(tenant)?.current.get(name).cloned()
     }
 
     /// The tables of a tenant, sorted by name.
     pub fn list(&self, tenant: &Tenant) -> Vec<Arc<StoredTable>> {
-        self.by_tenant.read().get(tenant).map(|tables| tables.values().cloned().collect()).unwrap_or_default()
+        self.by_tenant.read().get(tenant).map(|tables| tables.current.values().cloned().collect()).unwrap_or_default()
+    }
+
+    /// The names of the tables of which a subscription reads an earlier version.
+    pub fn kept_by(&self, tenant: &Tenant, reader: u64) -> Vec<String> {
+        let by_tenant = self.by_tenant.read();
+        let kept = by_tenant.get(tenant).and_then(|tables| tables.kept.get(&reader));
+        kept.into_iter().flat_map(BTreeMap::keys).cloned().collect()
+    }
+
+    /// Frees the tables that a subscription has kept. Call this once their rows are deleted, as with the subscription.
+    pub fn release(&self, tenant: &Tenant, reader: u64) {
+        if !self.kept_by(tenant, reader).is_empty() {
+            self.change(|tables| drop(tables.get_mut(tenant).and_then(|tables| tables.kept.remove(&reader))));
+        }
+    }
+
+    pub(super) fn keep(&self, tenant: &Tenant, table: &Arc<StoredTable>, readers: &[u64]) {
+        self.change(|tables| {
+            let kept = &mut tables.entry(tenant.clone()).or_default().kept;
+            for reader in readers {
+                kept.entry(*reader).or_default().insert(table.name.clone(), table.clone());
+            }
+        });
     }
 
     pub(super) fn insert(&self, tenant: &Tenant, table: Arc<StoredTable>) {
-        self.change(|tables| drop(tables.entry(tenant.clone()).or_default().insert(table.name.clone(), table)));
+        self.change(|tables| drop(tables.entry(tenant.clone()).or_default().current.insert(table.name.clone(), table)));
     }
 
     pub(super) fn remove(&self, tenant: &Tenant, name: &str) {
-        self.change(|tables| drop(tables.get_mut(tenant).and_then(|tables| tables.remove(name))));
+        self.change(|tables| drop(tables.get_mut(tenant).and_then(|tables| tables.current.remove(name))));
     }
 
     pub(super) fn remove_tenant(&self, tenant: &Tenant) {
         self.change(|tables| drop(tables.remove(tenant)));
     }
 
-    /// Changes the tables, and counts them towards the budget of plugins. The registry makes one change at a time.
+    /// Changes the tables, and counts them towards the budget of plugins.
     fn change(&self, edit: impl FnOnce(&mut TablesByTenant)) {
-        edit(&mut self.by_tenant.write());
-        let bytes = self.by_tenant.read().values().flat_map(BTreeMap::values).map(|table| table.size()).sum();
-        self.budget.set_table_bytes(bytes);
+        // This lock excludes other changes until the budget has the new size, but not lookups.
+        let mut by_tenant = self.by_tenant.upgradable_read();
+        by_tenant.with_upgraded(edit);
+        self.budget.set_table_bytes(by_tenant.values().map(TenantTables::bytes).sum());
+    }
+
+    /// The size of the kept tables to which uploads with these names and sizes return, as when a site goes back.
+    pub(super) fn returning_bytes(&self, tenant: &Tenant, uploads: &BTreeMap<String, usize>) -> usize {
+        let by_tenant = self.by_tenant.read();
+        let kept = by_tenant.get(tenant).into_iter().flat_map(TenantTables::distinct_kept);
+        kept.filter(|table| uploads.get(&table.name) == Some(&table.size())).map(|table| table.size()).sum()
     }
 
     /// The usage after the tenant has uploaded tables with these names and sizes.
@@ -103,7 +154,7 @@ impl LoadedTables {
         let mut usage =
             TableUsage { tenant_tables: uploads.len(), tenant_bytes: upload_bytes, total_bytes: upload_bytes };
         for (owner, tables) in self.by_tenant.read().iter() {
-            for table in tables.values() {
+            for table in tables.current.values() {
                 if owner != tenant {
                     usage.total_bytes += table.size();
                 } else if !uploads.contains_key(&table.name) {
@@ -118,10 +169,18 @@ impl LoadedTables {
 }
 
 impl TableDirectory for LoadedTables {
-    fn lookup(&self, tenant: &Tenant, table: &str, key: &str) -> Result<Option<String>, String> {
+    fn lookup(&self, tenant: &Tenant, item: Option<u64>, table: &str, key: &str) -> Result<Option<String>, String> {
         let missing =
             || format!("there is no table {}; create it with `tidegate table upload NAME FILE`", quote(table));
-        self.get(tenant, table).ok_or_else(missing)?.row(key)
+        let found = self.by_tenant.read().get(tenant).and_then(|tables| {
+            let kept = item.and_then(|item| tables.kept.get(&item)?.get(table));
+            kept.or_else(|| tables.current.get(table)).cloned()
+        });
+        found.ok_or_else(missing)?.row(key)
+    }
+
+    fn items_with_kept_tables(&self, tenant: &Tenant) -> Vec<u64> {
+        self.by_tenant.read().get(tenant).map(|tables| tables.kept.keys().copied().collect()).unwrap_or_default()
     }
 }
 
@@ -144,7 +203,7 @@ impl LocalTables {
 }
 
 impl TableDirectory for LocalTables {
-    fn lookup(&self, _tenant: &Tenant, table: &str, key: &str) -> Result<Option<String>, String> {
+    fn lookup(&self, _tenant: &Tenant, _item: Option<u64>, table: &str, key: &str) -> Result<Option<String>, String> {
         let missing = || format!("there is no table {}; add it with --table NAME=FILE", quote(table));
         Ok(self.0.get(table).ok_or_else(missing)?.get(key))
     }

@@ -8,6 +8,7 @@
 //! version 0.5 are therefore marked with [`TableOptions::is_legacy`], and keep that version's rules.
 
 mod directory;
+mod kept;
 mod limits;
 mod options;
 mod reader;

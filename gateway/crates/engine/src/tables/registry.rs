@@ -13,11 +13,14 @@ use tidegate_plugin::MemoryBudget;
 use tidegate_store::{Statement, StoreError, Value};
 
 use super::directory::{LoadedTables, StoredTable};
+use super::kept::{keep_statements, release_statement};
 use super::limits::{TableLimits, check_name};
 use super::options::TableOptions;
 use super::reader::{read_stored_table, read_table};
+use super::route_use::may_read_table;
 use super::table::LookupTable;
 use crate::audit::{self, View};
+use crate::routing_table::SubscriptionRoute;
 use crate::writer::Change;
 
 /// A stored table is loaded even if the limit has been lowered since its upload.
@@ -50,16 +53,40 @@ pub struct PreparedTables<'a> {
     tenant: Tenant,
     uploads: Vec<(Arc<StoredTable>, Bytes)>,
     deletions: Vec<String>,
+    /// The replaced and deleted tables that subscriptions keep, each with their ids.
+    kept: Vec<(Arc<StoredTable>, Vec<u64>)>,
+    /// The subscriptions that return to the current tables.
+    released: Vec<u64>,
     _change_guard: Option<tokio::sync::MutexGuard<'a, ()>>,
 }
 
 impl PreparedTables<'_> {
+    /// Lets these routes go on with the present version of each table that changes.
+    pub fn keep_for(&mut self, routes: &[Arc<SubscriptionRoute>]) {
+        let names = self.uploads.iter().map(|(table, _)| &table.name).chain(&self.deletions);
+        for table in names.filter_map(|name| self.loaded.get(&self.tenant, name)) {
+            let readers = new_keepers(self.loaded, routes, &table.name);
+            if !readers.is_empty() {
+                self.kept.push((table, readers));
+            }
+        }
+    }
+
+    /// Lets these subscriptions read the current tables, in place of those that they have kept.
+    pub fn release(&mut self, readers: &[u64]) {
+        self.released.extend(readers);
+    }
+
     /// Returns the rows for the task's next commit, and describes them to the audit log.
     #[must_use]
     pub fn audit_and_build_rows(&self) -> Change {
         let tenant = &self.tenant;
         let stored_view = |name: &str| self.loaded.get(tenant, name).as_deref().map(audit_view);
+        // A copy adds no data, because the same commit removes its original.
+        let copies = self.kept.iter().flat_map(|(table, readers)| keep_statements(tenant, &table.name, readers));
+        let releases = self.released.iter().copied().map(release_statement);
         let mut change = Change::default();
+        change.join_rows(Change::deleting_rows(copies.chain(releases).collect()));
         for name in &self.deletions {
             audit::change("table", name, || (stored_view(name), None));
             let sql = "DELETE FROM lookup_table WHERE tenant = ? AND name = ?";
@@ -79,15 +106,32 @@ impl PreparedTables<'_> {
         let tenant = self.tenant.clone();
         let uploads: Vec<_> = self.uploads.iter().map(|(table, _)| table.clone()).collect();
         let deletions = self.deletions.clone();
+        let kept = self.kept.clone();
+        let released = self.released.clone();
+        // In this order, a replay that runs meanwhile never sees a table of the wrong site file.
         move || {
+            for (table, readers) in kept {
+                loaded.keep(&tenant, &table, &readers);
+            }
             for table in uploads {
                 loaded.insert(&tenant, table);
             }
             for name in deletions {
                 loaded.remove(&tenant, &name);
             }
+            for reader in released {
+                loaded.release(&tenant, reader);
+            }
         }
     }
+}
+
+/// The ids of those routes that read the current version of a table, and so have to keep it when it changes.
+fn new_keepers(loaded: &LoadedTables, routes: &[Arc<SubscriptionRoute>], name: &str) -> Vec<u64> {
+    let reads_current = |route: &&Arc<SubscriptionRoute>| {
+        may_read_table(route, name) && !loaded.kept_by(&route.topic.tenant, route.id).iter().any(|kept| kept == name)
+    };
+    routes.iter().filter(reads_current).map(|route| route.id).collect()
 }
 
 /// Why a table could not be stored.
@@ -129,6 +173,20 @@ impl TableRegistry {
             let (tenant, table) = read_stored(row);
             loaded.insert(&tenant, Arc::new(table));
         }
+        let sql = "SELECT tenant, name, digest, author, uploaded, file, key_column, encoding, decimal_mark, legacy
+                   FROM kept_table WHERE id = ?";
+        // The recovery of a damaged database can have lost a table or a subscription.
+        let all_keepers = "SELECT kept_table, subscription FROM kept_table_reader
+                           WHERE kept_table IN (SELECT id FROM kept_table)
+                             AND subscription IN (SELECT id FROM subscription)
+                           ORDER BY kept_table";
+        let all_keepers: Vec<(i64, i64)> = sqlx::query_as(all_keepers).fetch_all(&readers).await?;
+        for keepers in all_keepers.chunk_by(|keeper, next| keeper.0 == next.0) {
+            let row: TableRow = sqlx::query_as(sql).bind(keepers[0].0).fetch_one(&readers).await?;
+            let (tenant, table) = read_stored(row);
+            let ids: Vec<u64> = keepers.iter().map(|(_, subscription)| subscription.cast_unsigned()).collect();
+            loaded.keep(&tenant, &Arc::new(table), &ids);
+        }
         Ok(Self { readers, limits, loaded, change_lock: tokio::sync::Mutex::default() })
     }
 
@@ -159,6 +217,8 @@ impl TableRegistry {
             tenant: tenant.clone(),
             uploads: Vec::new(),
             deletions,
+            kept: Vec::new(),
+            released: Vec::new(),
             _change_guard: None,
         };
         if uploads.is_empty() && prepared.deletions.is_empty() {
@@ -173,7 +233,7 @@ impl TableRegistry {
             let (content, digest) = self.read(&upload).await.map_err(unusable_error)?;
             let TableUpload { name, options, author, file } = upload;
             sizes.insert(name.clone(), content.size());
-            self.check_capacity(tenant, &sizes).map_err(unusable_error)?;
+            self.check_capacity(tenant, &sizes, &[]).map_err(unusable_error)?;
             // A job that uploads the same file every hour should not wear the disk.
             if self.loaded.get(tenant, &name).is_some_and(|previous| previous.is_from(&digest, &options)) {
                 continue;
@@ -194,15 +254,24 @@ impl TableRegistry {
         Ok((content.size(), content.warnings().to_vec()))
     }
 
-    /// Checks that the tenant can upload tables with these names and sizes.
+    /// Checks that the tenant can upload tables with these names and sizes, while the routes in `keepers` keep the
+    /// present versions. Those count towards the budget of plugins, but not towards the limits of tables.
     ///
     /// # Errors
     /// Names the limit that they would exceed.
-    pub fn check_capacity(&self, tenant: &Tenant, uploads: &BTreeMap<String, usize>) -> Result<(), String> {
+    pub fn check_capacity(
+        &self,
+        tenant: &Tenant,
+        uploads: &BTreeMap<String, usize>,
+        keepers: &[Arc<SubscriptionRoute>],
+    ) -> Result<(), String> {
         let before = self.loaded.usage_with(tenant, &BTreeMap::new());
         let after = self.loaded.usage_with(tenant, uploads);
         self.limits.check(before, after)?;
-        let growth = after.total_bytes.saturating_sub(before.total_bytes);
+        let kept = uploads.keys().filter(|name| !new_keepers(&self.loaded, keepers, name).is_empty());
+        let kept_bytes: usize = kept.filter_map(|name| self.loaded.get(tenant, name)).map(|table| table.size()).sum();
+        let freed_bytes = before.total_bytes + self.loaded.returning_bytes(tenant, uploads);
+        let growth = (after.total_bytes + kept_bytes).saturating_sub(freed_bytes);
         self.loaded.budget.check_free(growth, tenant).map_err(|refusal| refusal.to_string())
     }
 

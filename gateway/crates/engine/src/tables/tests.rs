@@ -347,10 +347,27 @@ fn lookups_explain_missing_and_damaged_tables() {
     let tenant = Tenant::from("a");
     tables.insert(&tenant, stored("sites", Some(read("id\nx\n"))));
     tables.insert(&tenant, stored("broken", None));
-    assert_eq!(tables.lookup(&tenant, "sites", "x"), Ok(Some(r#"{"id":"x"}"#.to_owned())));
-    assert_eq!(tables.lookup(&tenant, "sites", "y"), Ok(None));
-    assert!(tables.lookup(&"b".into(), "sites", "x").unwrap_err().contains("there is no table 'sites'"));
-    assert!(tables.lookup(&tenant, "broken", "x").unwrap_err().contains("is damaged"));
+    assert_eq!(tables.lookup(&tenant, None, "sites", "x"), Ok(Some(r#"{"id":"x"}"#.to_owned())));
+    assert_eq!(tables.lookup(&tenant, None, "sites", "y"), Ok(None));
+    assert!(tables.lookup(&"b".into(), None, "sites", "x").unwrap_err().contains("there is no table 'sites'"));
+    assert!(tables.lookup(&tenant, None, "broken", "x").unwrap_err().contains("is damaged"));
+}
+
+#[test]
+fn a_kept_table_serves_only_its_readers_and_takes_memory_until_the_last_one_is_released() {
+    let tables = LoadedTables::default();
+    let tenant = Tenant::from("a");
+    let old = stored("sites", Some(read("id\nold\n")));
+    tables.keep(&tenant, &old, &[1, 2]);
+    tables.insert(&tenant, stored("sites", Some(read("id\nnewer\n"))));
+    let has_old_row = |item| tables.lookup(&tenant, item, "sites", "old").unwrap().is_some();
+    assert_eq!([None, Some(1), Some(2), Some(3)].map(has_old_row), [false, true, true, false]);
+    let going_back = BTreeMap::from([("sites".to_owned(), old.size())]);
+    assert_eq!(tables.returning_bytes(&tenant, &going_back), old.size());
+    tables.release(&tenant, 1);
+    assert_eq!([Some(1), Some(2)].map(has_old_row), [false, true]);
+    tables.release(&tenant, 2);
+    assert_eq!(Arc::strong_count(&old), 1);
 }
 
 #[test]
@@ -359,8 +376,8 @@ fn local_tables_keep_the_old_table_after_a_broken_file() {
     let tenant = Tenant::from("any");
     tables.insert("sites", br#"{"x": {"n": 1}}"#, &keyed(None)).unwrap();
     assert!(tables.insert("sites", b"id\nx\nx\n", &keyed(None)).unwrap_err().starts_with("line 3"));
-    assert_eq!(tables.lookup(&tenant, "sites", "x"), Ok(Some(r#"{"n":1}"#.to_owned())));
-    assert!(tables.lookup(&tenant, "other", "x").unwrap_err().contains("--table"));
+    assert_eq!(tables.lookup(&tenant, None, "sites", "x"), Ok(Some(r#"{"n":1}"#.to_owned())));
+    assert!(tables.lookup(&tenant, None, "other", "x").unwrap_err().contains("--table"));
 }
 
 #[test]

@@ -274,6 +274,7 @@ impl PluginCaller {
         let host = live.store.data_mut();
         host.state.store.clone_from(&instance.2.store);
         host.log.user = instance.0.configured_for;
+        host.item = instance.table_item();
         if instance.0.takes_batches {
             let first = batch.messages()[0].source();
             host.source = batch.messages().iter().all(|message| message.source() == first).then(|| first.clone());

@@ -50,11 +50,16 @@ pub trait DeviceDirectory: Send + Sync {
 
 /// Reads the tables that tenants have uploaded.
 pub trait TableDirectory: Send + Sync {
-    /// The row with this key, as a JSON object.
+    /// The row with this key, as a JSON object. `item` is the id of the subscription whose plugin looks it up.
     ///
     /// # Errors
     /// If the table does not exist.
-    fn lookup(&self, tenant: &Tenant, table: &str, key: &str) -> Result<Option<String>, String>;
+    fn lookup(&self, tenant: &Tenant, item: Option<u64>, table: &str, key: &str) -> Result<Option<String>, String>;
+
+    /// The ids of the subscriptions that read an earlier version of a table. They must not share a call with another.
+    fn items_with_kept_tables(&self, _tenant: &Tenant) -> Vec<u64> {
+        Vec::new()
+    }
 }
 
 impl HostState {
@@ -107,7 +112,7 @@ impl tables::Host for HostState {
     fn lookup(&mut self, table: String, key: String) -> Result<Result<Option<String>, String>> {
         let table = truncate(&table);
         Ok(match self.services.tables.get() {
-            Some(directory) => directory.lookup(&self.tenant, table, &key),
+            Some(directory) => directory.lookup(&self.tenant, self.item, table, &key),
             None => Err(format!("there is no table '{table}'")),
         })
     }

@@ -178,6 +178,8 @@ pub(crate) struct HostState {
     /// The source of the current or last message, for a guest that gets one message at a time.
     pub(crate) source: Option<SourceId>,
     pub(crate) log: GuestLog,
+    /// The item whose tables the current call reads.
+    pub(crate) item: Option<u64>,
     // The plugin id and tenant are copied: holding the `PluginInstance` would keep it from ever looking unused.
     pub(crate) plugin: PluginId,
     pub(crate) world: World,
@@ -215,6 +217,7 @@ impl HostState {
             wasi: plugin.0.imports_wasi.then(|| Box::new(WasiState::new())),
             source: None,
             log: GuestLog::new(instance),
+            item: instance.table_item(),
             plugin: plugin.id().clone(),
             world: plugin.world(),
             tenant: instance.tenant().clone(),

@@ -344,6 +344,16 @@ impl Plugin {
         }
     }
 
+    /// Whether it is a script that uses `lookup`, although its world has no tables. A site file would not change
+    /// such a script in step with its tables. The linker cannot refuse it, because all scripts share one runner.
+    pub(crate) fn misuses_lookup(&self) -> bool {
+        let Some(script) = self.0.script_module() else { return false };
+        let is_lookup = |(name, variable): &(String, String)| {
+            name == "lookup" || (name == "*" && script.body.contains(&format!("{variable}.lookup(")))
+        };
+        script.imports.iter().any(is_lookup) && !self.world().allowed_imports().contains(&"tables")
+    }
+
     /// Whether it is JavaScript, and not a component.
     #[must_use]
     pub fn is_script(&self) -> bool {

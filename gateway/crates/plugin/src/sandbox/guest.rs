@@ -172,6 +172,7 @@ impl LiveInstance {
         }
         set_deadline(&mut self.store, CpuStopwatch::start(), timeout);
         self.store.data_mut().log.user = instance.0.configured_for;
+        self.store.data_mut().item = instance.table_item();
         self.store.data_mut().limiter.charge.transfer(instance.0.hash);
         let scripting = runner.tidegate_script_runner_scripting();
         matches!(load_script(runner, &mut self.store, *world, script), Ok(Ok(())))

@@ -51,7 +51,7 @@ const INPUT_SEQ: &str = "seq BETWEEN 1 AND 1 << 62";
 pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [TableSpec; 104] = [
+pub(super) const TABLES: [TableSpec; 106] = [
     TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
@@ -203,6 +203,13 @@ pub(super) const TABLES: [TableSpec; 104] = [
         advice: "Upload lost lookup tables again with `tidegate table upload`.",
         ..table("lookup_table", "lookup tables", "length(digest) = 64")
     },
+    TableSpec {
+        recognizes: |_| false,
+        is_binary: true,
+        ..table("kept_table", "lookup tables of leftovers", "length(digest) = 64")
+    },
+    // Indistinguishable from several indexes.
+    TableSpec { recognizes: |_| false, ..table("kept_table_reader", "", ANY) },
     // `managed_object_shape`, `command` and `rule_site` have JSON in place of the name.
     TableSpec {
         recognizes: |values| !starts_with(&values[2], "[") && !starts_with(&values[2], "{"),

@@ -140,7 +140,6 @@ impl<'a> FreshInstance<'a> {
 
     async fn runner(&mut self) -> Result<&mut TrialRunner, PluginError> {
         let plugins = &self.app.plugins;
-        let tenant = self.instance.tenant();
         let plugin = self.instance.plugin();
         if let Some(fault) = self.instance.quarantine_fault() {
             return Err(PluginError::Fault { plugin: plugin.id().clone(), fault });
@@ -148,7 +147,7 @@ impl<'a> FreshInstance<'a> {
         let runner = match self.runner.take() {
             Some(runner) => runner,
             None => {
-                let mut runner = plugins.start_trials(tenant, plugin, self.instance.settings()).await?;
+                let mut runner = plugins.start_trials_of(self.instance).await?;
                 hide_unreadable_devices(&mut runner, self.user);
                 if let Some(store) = &self.store {
                     runner.start_from(store.clone());
