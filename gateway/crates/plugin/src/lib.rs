@@ -73,7 +73,7 @@ use self::manager::configure_error;
 pub use self::manager::{MAX_SCRIPT_BYTES, PluginSource, Plugins};
 pub use self::memory::budget::MemoryBudget;
 pub use self::memory::plan::MemoryPlan;
-pub use self::memory::report::{MemoryOwner, MemoryRefusal, MemoryShortage, MemorySize, MemoryUsage, ShortageEffect};
+pub use self::memory::report::{MemoryOwner, MemoryRefusal, MemoryShortage, MemoryUsage, ShortageEffect};
 pub use self::memory::state_account::{StateAccount, StateKind};
 pub use self::model::announcement::{
     AnnouncedCommand, AnnouncedDevice, AnnouncedEntity, AnnouncedValue, Announcement, AvailabilityMode, Binding,

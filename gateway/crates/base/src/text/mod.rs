@@ -25,6 +25,16 @@ pub fn pluralize(count: impl Display, noun: &str) -> String {
     format!("{count} {noun}{ending}")
 }
 
+/// Formats a size with a binary unit.
+pub fn format_bytes(bytes: u64) -> String {
+    let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
+    let Some((bits, unit)) = units.into_iter().find(|(bits, _)| bytes >> bits > 0) else {
+        return format!("{bytes} bytes");
+    };
+    let tenths = (bytes >> (bits - 10)) * 10 / 1024;
+    if tenths < 100 { format!("{}.{} {unit}", tenths / 10, tenths % 10) } else { format!("{} {unit}", tenths / 10) }
+}
+
 /// Lists the alternatives for an error message, as in `a, b or c`.
 pub fn join_with_or<'a>(names: impl Iterator<Item = &'a str>) -> String {
     match names.collect::<Vec<_>>().as_slice() {

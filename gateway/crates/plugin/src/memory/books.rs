@@ -8,9 +8,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use tidegate_base::message::Tenant;
+use tidegate_base::text::format_bytes;
 
-use super::ledger::Ledger;
-use super::report::{LargestHolder, MemoryOwner, MemoryRefusal, MemoryShortage, MemorySize};
+use super::ledger::{Ledger, Limit};
+use super::report::{LargestHolder, MemoryOwner, MemoryRefusal, MemoryShortage};
 
 /// How long a shortage is reported after it has last had an effect.
 const SHORTAGE_PERIOD: Duration = Duration::from_secs(5 * 60);
@@ -72,12 +73,16 @@ impl Books {
     }
 
     /// The use with the most state and keys.
-    pub(super) fn largest_state(&self) -> Option<(&MemoryOwner, usize)> {
+    fn largest_state(&self) -> Option<(&MemoryOwner, usize)> {
         let sum = |accounts: &[Arc<StateBytes>]| accounts.iter().map(|bytes| bytes.sum()).sum::<usize>();
         self.states.iter().map(|(owner, accounts)| (owner, sum(accounts))).max_by_key(|(_, bytes)| *bytes)
     }
 
-    pub(super) fn largest_holder(&self) -> Option<(LargestHolder, usize)> {
+    /// What holds the most of the memory that `limit` applies to.
+    pub(super) fn largest_holder(&self, limit: Limit) -> Option<(LargestHolder, usize)> {
+        if limit != self.ledger.total_limit() {
+            return self.largest_state().map(|(owner, bytes)| (LargestHolder::Use(owner.clone()), bytes));
+        }
         let instances = self.instances.values();
         let instances = instances.filter_map(|entry| Some((entry.owners.first()?, entry.share.max(entry.live_bytes))));
         match instances.chain(self.largest_state()).max_by_key(|(_, bytes)| *bytes) {
@@ -97,9 +102,14 @@ impl Books {
         if bytes <= free {
             return Ok(());
         }
-        let cause =
-            format!("it needs {} more memory, but only {} can be reserved", MemorySize(bytes), MemorySize(free));
-        Err(MemoryRefusal::new(&cause, self.ledger.total_limit(), self.largest_holder().as_ref(), tenant))
+        Err(self.refuse(bytes, free, self.ledger.total_limit(), tenant))
+    }
+
+    /// The refusal of a change that needs `bytes`, where `limit` leaves only `free`.
+    pub(super) fn refuse(&self, bytes: usize, free: usize, limit: Limit, tenant: &Tenant) -> MemoryRefusal {
+        let [bytes, free] = [bytes, free].map(|bytes| format_bytes(bytes as u64));
+        let cause = format!("it needs {bytes} more memory, but only {free} can be reserved");
+        MemoryRefusal::new(&cause, limit, self.largest_holder(limit).as_ref(), tenant)
     }
 
     pub(super) fn record_shortage(&mut self, shortage: MemoryShortage, now: Instant) {

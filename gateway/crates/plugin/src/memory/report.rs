@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use tidegate_base::message::Tenant;
+use tidegate_base::text::format_bytes;
 
 use super::ledger::Limit;
 use crate::UseItem;
@@ -68,21 +69,6 @@ pub enum ShortageEffect {
     Restarted,
 }
 
-/// Formats bytes with one decimal, in the largest unit that fits.
-#[derive(Clone, Copy)]
-pub struct MemorySize(pub usize);
-
-impl fmt::Display for MemorySize {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (unit_bytes, unit) = match self.0 {
-            0..1024 => return write!(f, "{} bytes", self.0),
-            1024..0x10_0000 => (1024.0, "KiB"),
-            _ => (1024.0 * 1024.0, "MiB"),
-        };
-        write!(f, "{} {unit}", (self.0 as f64 / unit_bytes * 10.0).round() / 10.0)
-    }
-}
-
 /// What holds the most memory.
 pub(super) enum LargestHolder {
     Tables,
@@ -97,14 +83,14 @@ pub struct MemoryRefusal(Box<str>);
 impl MemoryRefusal {
     /// The text is for `tenant`, so it names no use of another one.
     pub(super) fn new(cause: &str, limit: Limit, largest: Option<&(LargestHolder, usize)>, tenant: &Tenant) -> Self {
-        let mut text = format!("{cause}, of {} for all plugins ({})", MemorySize(limit.bytes), limit.setting);
+        let mut text = format!("{cause}, of {} for all plugins ({})", format_bytes(limit.bytes as u64), limit.setting);
         if let Some((holder, bytes)) = largest {
             let holder = match holder {
                 LargestHolder::Tables => "lookup tables".to_owned(),
                 LargestHolder::Use(owner) if owner.tenant == *tenant => owner.to_string(),
                 LargestHolder::Use(_) => "a plugin of another tenant".to_owned(),
             };
-            text.push_str(&format!("; the most, {}, is held by {holder}", MemorySize(*bytes)));
+            text.push_str(&format!("; the most, {}, is held by {holder}", format_bytes(*bytes as u64)));
         }
         Self(format!("{text}; free some memory, or raise that setting").into())
     }

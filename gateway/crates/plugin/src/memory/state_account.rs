@@ -5,10 +5,12 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
+use tidegate_base::text::format_bytes;
+
 use super::books::{Books, StateBytes};
 use super::budget::MemoryBudget;
 use super::ledger::Limit;
-use super::report::{LargestHolder, MemoryOwner, MemoryRefusal, MemoryShortage, MemorySize, ShortageEffect};
+use super::report::{LargestHolder, MemoryOwner, MemoryRefusal, MemoryShortage, ShortageEffect};
 
 /// What a [`StateAccount`] counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,12 +107,8 @@ impl StateAccount {
     }
 
     fn refuse(&self, books: &mut Books, limit: Limit) -> MemoryRefusal {
-        let largest = if limit == books.ledger.total_limit() {
-            books.largest_holder()
-        } else {
-            books.largest_state().map(|(owner, bytes)| (LargestHolder::Use(owner.clone()), bytes))
-        };
-        let cause = format!("its state and keys cannot grow beyond {}", MemorySize(self.bytes()));
+        let largest = books.largest_holder(limit);
+        let cause = format!("its state and keys cannot grow beyond {}", format_bytes(self.bytes() as u64));
         let refusal = MemoryRefusal::new(&cause, limit, largest.as_ref(), &self.owner.tenant);
         if let Some((LargestHolder::Use(owner), bytes)) = largest {
             let shortage =

@@ -20,7 +20,8 @@ pub(crate) struct UseRegistry {
     changes: UnboundedSender<QuarantineChange>,
 }
 
-/// Keeps a use listed. Caches hold the use without it, so that they do not prolong that of a deleted item.
+/// Keeps a use in the registry until it is dropped. Caches hold no lease, so a use ends when its item is deleted, even if
+/// its instance is still cached.
 pub(crate) struct UseLease {
     pub(crate) plugin_use: Arc<PluginUse>,
     registry: Arc<UseRegistry>,

@@ -32,11 +32,11 @@ mod tls_checks;
 mod topic_checks;
 mod value_checks;
 
+pub use tidegate_base::text::format_bytes;
 use tidegate_base::text::pluralize;
 
 pub(crate) use self::checks::{SharedChecks, reads_statistics, sees_all_tenants};
 pub(crate) use self::display_names::{consumer_subject, topic_subject};
-pub use self::formatting::format_bytes;
 use self::formatting::{abbreviate_list, percent, tenant_suffix};
 pub(crate) use self::input_checks::input_state;
 pub(crate) use self::output_checks::output_state;

@@ -6,10 +6,11 @@ use std::time::Instant;
 
 use tidegate_base::message::Tenant;
 use tidegate_base::problems::{Condition, ItemKind, Subject};
+use tidegate_base::text::format_bytes;
 use tidegate_base::time::timestamps;
 use tidegate_engine::backlog::TopicStatistics;
 use tidegate_engine::subscription_extension::OnFault;
-use tidegate_plugin::{MemoryShortage, MemorySize, PluginUse, RecentFaults, ShortageEffect};
+use tidegate_plugin::{MemoryShortage, PluginUse, RecentFaults, ShortageEffect};
 
 use super::display_names::DisplayNames;
 use super::pluralize;
@@ -97,6 +98,6 @@ fn describe_shortage(shortage: &MemoryShortage) -> String {
         ShortageEffect::StateLost => "its instance was dropped with its state",
         ShortageEffect::Restarted => "its instance has to be restarted, which is slow",
     };
-    let size = MemorySize(shortage.bytes);
+    let size = format_bytes(shortage.bytes as u64);
     format!("takes {size}, and the memory for plugins has run out ({}), so {effect}", shortage.setting)
 }

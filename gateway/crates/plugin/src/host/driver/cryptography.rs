@@ -1,7 +1,7 @@
 //! The host side of the interface `cryptography`. Exceeding a limit is a fault of the driver.
 //!
 //! One RSA operation can take a small machine longer than the time limit of a call, so they have their own allowance.
-//! They still count towards the share of the CPU above which a driver moves to the isolation worker.
+//! They still count towards the share of the CPU above which a driver moves to the threads for slow uses.
 
 use std::time::Duration;
 
