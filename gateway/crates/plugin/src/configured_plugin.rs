@@ -305,9 +305,10 @@ impl PluginInstance {
         &self.0.tenant
     }
 
-    /// Makes `uses`, and the rest of a shared call, slow if the fault is for the time or memory limit.
+    /// Makes `uses`, and the rest of a shared call, slow if the fault is for the time or memory limit, or the call has
+    /// been postponed for lack of memory.
     pub(super) fn mark_slow_if_over_limits(&self, fault: &PluginFault, uses: &[Arc<PluginUse>]) {
-        if matches!(fault, PluginFault::Deadline | PluginFault::Memory) {
+        if matches!(fault, PluginFault::Deadline | PluginFault::Memory | PluginFault::Stopped) {
             for plugin_use in uses {
                 plugin_use.pace.mark_slow(Instant::now());
             }

@@ -165,6 +165,7 @@ impl PluginCaller {
         let was_slow = instance.is_slow();
         match self.call_once::<C>(instance, live, batch, stopwatch) {
             Ok(results) => results,
+            Err(fault) if self.is_postponement(&fault) => Vec::new(),
             Err(fault) if is_fresh && batch.messages().len() == 1 => vec![Err(fault)],
             Err(fault) => {
                 // Counted and logged even if every message succeeds on retry.
@@ -175,11 +176,19 @@ impl PluginCaller {
                     if is_out_of_time || instance.is_slow() != was_slow {
                         break;
                     }
-                    results.push(self.retry_single::<C>(instance, live, &single));
+                    match self.retry_single::<C>(instance, live, &single) {
+                        Err(fault) if self.is_postponement(&fault) => break,
+                        result => results.push(result),
+                    }
                 }
                 results
             }
         }
+    }
+
+    /// Whether the call has ended for lack of memory, and must be repeated on a thread for slow uses.
+    fn is_postponement(&self, fault: &PluginFault) -> bool {
+        *fault == PluginFault::Stopped && !self.stopped.load(Relaxed)
     }
 
     fn retry_single<C: PluginCall>(
@@ -225,6 +234,11 @@ impl PluginCaller {
             }
         };
         let results = self.call_live::<C>(instance, &mut current, batch, stopwatch);
+        if current.store.data().limiter.is_postponed {
+            let results = results.unwrap_or_default();
+            record_failure(std::slice::from_ref(&batch.messages()[results.len()]), &PluginFault::Stopped);
+            return if results.is_empty() { Err(PluginFault::Stopped) } else { Ok(results) };
+        }
         let mut results = match results {
             // The time limit is for one message, so a batch that exceeds it is no fault.
             Err(PluginFault::Deadline) if instance.0.takes_batches && batch.messages().len() > 1 => {

@@ -166,6 +166,8 @@ impl TrialRunner {
                 self.plugins.0.pool.start_trial_instance(&self.instance).await.map_err(|fault| self.to_error(fault))?
             }
         };
+        // The instance must not keep the overdraft while it waits for the trial thread. Its call checks the budget.
+        live.charge_mut().settle_trial();
         live.store.data_mut().hides_devices = true;
         Ok(Some(live))
     }

@@ -18,6 +18,7 @@ impl runner_host::Host for HostState {
     fn keep_state_in_instance(&mut self) -> Result<()> {
         self.state.set_source_state(Bytes::from_static(STATE_IN_INSTANCE));
         self.has_instance_state = true;
+        self.limiter.charge.may_be_postponed = false;
         Ok(())
     }
 

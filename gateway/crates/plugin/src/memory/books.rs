@@ -72,6 +72,11 @@ impl Books {
         result
     }
 
+    /// The share of the instance with this key.
+    pub(super) fn share_of(&self, key: u64) -> usize {
+        self.instances.get(&key).map_or(0, |entry| entry.share)
+    }
+
     /// The use with the most state and keys.
     fn largest_state(&self) -> Option<(&MemoryOwner, usize)> {
         let sum = |accounts: &[Arc<StateBytes>]| accounts.iter().map(|bytes| bytes.sum()).sum::<usize>();

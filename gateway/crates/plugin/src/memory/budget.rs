@@ -15,10 +15,6 @@ use super::ledger::Ledger;
 use super::report::{MemoryOwner, MemoryRefusal, MemoryShortage, MemoryUsage};
 use crate::PluginLimits;
 
-/// A call waits at most this long for the overdraft, and then exceeds the budget. The call that has the overdraft may
-/// run at a low priority, and get no CPU time on a busy machine.
-const MAX_OVERDRAFT_WAIT: Duration = Duration::from_secs(10);
-
 /// A cheaply cloned handle to the budget for the memory of all plugins.
 #[derive(Clone)]
 pub struct MemoryBudget(Arc<SharedBudget>);
@@ -138,16 +134,20 @@ impl MemoryBudget {
     }
 
     /// Waits until instances can add `more` bytes or the overdraft is available, and then calls `grow`. Its argument
-    /// says whether the caller now has the overdraft.
-    pub(super) fn wait_to_grow(&self, more: usize, grow: impl FnOnce(&mut Books, bool)) {
+    /// says whether the caller now has the overdraft. Returns false after `timeout`, without calling it.
+    pub(super) fn wait_to_grow(&self, more: usize, timeout: Duration, grow: impl FnOnce(&mut Books, bool)) -> bool {
         let mut books = self.0.books.lock();
         let fits = |books: &Books| books.ledger.free_for_instances() >= more;
         let must_wait = |books: &mut Books| books.is_overdraft_taken && !fits(books);
-        self.0.overdraft_returned.wait_while_for(&mut books, must_wait, MAX_OVERDRAFT_WAIT);
-        let takes_overdraft = !books.is_overdraft_taken && !fits(&books);
+        self.0.overdraft_returned.wait_while_for(&mut books, must_wait, timeout);
+        if must_wait(&mut books) {
+            return false;
+        }
+        let takes_overdraft = !fits(&books);
         books.is_overdraft_taken |= takes_overdraft;
         grow(&mut books, takes_overdraft);
         self.publish_lack(&books);
+        true
     }
 
     pub(super) fn return_overdraft(&self) {

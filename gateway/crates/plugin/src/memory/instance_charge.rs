@@ -1,11 +1,24 @@
 //! The memory of one live instance.
 
+use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use super::books::Books;
 use super::budget::MemoryBudget;
 use super::eviction::{EvictionClass, EvictionRank, IdleInstance, SMALL_INSTANCE_BYTES};
 use super::report::{MemoryShortage, ShortageEffect};
+
+/// The call that has the overdraft may run at a low priority, and get no CPU time on a busy machine.
+const MAX_OVERDRAFT_WAIT: Duration = Duration::from_secs(10);
+
+thread_local! {
+    static MAY_WAIT: Cell<bool> = const { Cell::new(true) };
+}
+
+/// Keeps the calls on this thread from waiting for the overdraft.
+pub(crate) fn never_wait_on_this_thread() {
+    MAY_WAIT.set(false);
+}
 
 /// Counts a live instance towards the budget, until it is dropped.
 pub(crate) struct InstanceCharge {
@@ -19,12 +32,14 @@ pub(crate) struct InstanceCharge {
     overdraft: Option<usize>,
     /// How much of `bytes` the ledger counts as pinned.
     pinned_bytes: usize,
+    /// Whether a call can be ended halfway and repeated on a new instance.
+    pub(crate) may_be_postponed: bool,
 }
 
 impl InstanceCharge {
     pub(crate) fn new(budget: &MemoryBudget, key: u64) -> Self {
-        let share = budget.read().instances.get(&key).map_or(0, |entry| entry.share);
-        Self { budget: budget.clone(), key, share, bytes: 0, overdraft: None, pinned_bytes: 0 }
+        let share = budget.read().share_of(key);
+        Self { budget: budget.clone(), key, share, bytes: 0, overdraft: None, pinned_bytes: 0, may_be_postponed: false }
     }
 
     /// Treats the instance as being within its share, whatever its size.
@@ -38,11 +53,12 @@ impl InstanceCharge {
     }
 
     /// Adds memory. If none is free, larger idle instances are dropped. If that is not enough, a large instance needs
-    /// the overdraft, and blocks while another call has it.
-    pub(crate) fn grow(&mut self, more: usize) {
+    /// the overdraft, and blocks while another call has it. Returns false, and adds nothing, if the call must be
+    /// postponed.
+    pub(crate) fn grow(&mut self, more: usize) -> bool {
         if let Some(taken) = &mut self.overdraft {
             *taken += more;
-            return;
+            return true;
         }
         let size = self.bytes + more;
         if more > self.budget.free_for_instances() {
@@ -52,15 +68,25 @@ impl InstanceCharge {
         }
         if size <= SMALL_INSTANCE_BYTES {
             self.record(size, self.pinned_bytes);
-            return;
+            return true;
         }
-        self.budget.clone().wait_to_grow(more, |books, has_overdraft| {
+        let may_wait = MAY_WAIT.get();
+        let timeout = if may_wait { MAX_OVERDRAFT_WAIT } else { Duration::ZERO };
+        let has_grown = self.budget.clone().wait_to_grow(more, timeout, |books, has_overdraft| {
             if has_overdraft {
                 self.overdraft = Some(more);
             } else {
                 self.record_in(books, size, self.pinned_bytes);
             }
         });
+        if !has_grown {
+            if !may_wait && self.may_be_postponed {
+                return false;
+            }
+            self.budget.reclaim(more, EvictionRank::lowest_of(EvictionClass::WithinShare, 0));
+            self.record(size, self.pinned_bytes);
+        }
+        true
     }
 
     /// Ends a call, and returns the overdraft. [`MemoryBudget::enforce`] must follow.
@@ -100,11 +126,11 @@ impl InstanceCharge {
 
     /// Moves the charge of a reused instance to other settings.
     pub(crate) fn transfer(&mut self, key: u64) {
-        let mut next = Self::new(&self.budget, key);
         let bytes = self.bytes;
         self.record(0, 0);
-        next.record(bytes, 0);
-        *self = next;
+        self.key = key;
+        self.share = self.budget.read().share_of(key);
+        self.record(bytes, 0);
     }
 
     pub(crate) fn as_idle(&self, idle_time: Duration, is_abandoned: bool) -> IdleInstance {

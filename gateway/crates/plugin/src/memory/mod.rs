@@ -14,6 +14,8 @@
 //!   dropped, on any thread, in the order of `eviction`.
 //! - **A call never fails for lack of memory that others hold.** It takes the overdraft, or waits for it. The call that
 //!   has the overdraft never waits, so calls cannot block each other for good.
+//! - **The threads of quick uses never wait.** There, the call is *postponed*: it ends, and is repeated on a thread for
+//!   slow uses. A call that cannot be repeated displaces idle instances instead, even those within their shares.
 //!
 //! Compiled code does not count. It is mapped from files, so the kernel can drop its pages and read them again.
 //!

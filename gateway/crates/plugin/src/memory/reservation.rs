@@ -61,7 +61,7 @@ impl MemoryBudget {
     ) -> Result<Reservation, MemoryRefusal> {
         self.update(|books| {
             let state_share = if need.has_state { books.ledger.state_share() } else { 0 };
-            let shared = books.instances.get(&key).map_or(0, |entry| entry.share);
+            let shared = books.share_of(key);
             let instance_share = need.instance_share().saturating_sub(shared);
             let bytes = instance_share + state_share;
             if must_fit && bytes > books.ledger.free() {

@@ -135,6 +135,10 @@ impl LiveInstance {
             Err(error) => return Err(fault_from_error(&store, &error)),
         };
         guest.check()?;
+        // A script says itself when it leaves state in its instance.
+        if !loaded.is_script() && guest.state() == State::PerSource {
+            store.data_mut().limiter.charge.may_be_postponed = false;
+        }
         store.data_mut().flush_wasi_output(false);
         let commands = store.data_mut().command_support.take().expect("invariant: it is set until here");
         let commands = commands.map_err(|text| refusal_fault(&text))?;
@@ -458,6 +462,9 @@ pub(crate) fn refusal_fault(text: &str) -> PluginFault {
 pub(crate) fn fault_from_error(store: &Store<HostState>, error: &wasmtime::Error) -> PluginFault {
     if store.data().limiter.is_exceeded {
         return PluginFault::Memory;
+    }
+    if store.data().limiter.is_postponed {
+        return PluginFault::Stopped;
     }
     match error.downcast_ref::<Trap>() {
         Some(Trap::Interrupt) => PluginFault::Deadline,

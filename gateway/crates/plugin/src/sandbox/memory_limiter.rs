@@ -3,7 +3,7 @@
 use wasmtime::{ResourceLimiter, Result};
 
 use crate::memory::instance_charge::InstanceCharge;
-use crate::{PluginInstance, PluginLimits};
+use crate::{PluginInstance, PluginLimits, World};
 
 const MAX_TABLE_ELEMENTS: usize = 100_000;
 /// What wasmtime's structures, the page tables and the used part of the initial memory take.
@@ -25,6 +25,8 @@ pub(crate) struct MemoryLimiter {
     pub(crate) charge: InstanceCharge,
     /// Set once the guest has exceeded its memory limit.
     pub(crate) is_exceeded: bool,
+    /// Set once a call has been ended because its thread must not wait for memory.
+    pub(crate) is_postponed: bool,
 }
 
 impl MemoryLimiter {
@@ -34,6 +36,9 @@ impl MemoryLimiter {
         // All rules of a tenant depend on the instance for expressions.
         if plugin.is_script() && plugin.script_module().is_none() {
             charge = charge.with_priority();
+        } else {
+            // A driver would lose its dialogue, and the other rules of the tenant would wait for a rule's second call.
+            charge.may_be_postponed = !matches!(instance.plugin().world(), World::Driver | World::Rule);
         }
         let overhead = if plugin.is_script() { SCRIPT_OVERHEAD_BYTES } else { COMPONENT_OVERHEAD_BYTES };
         charge.grow(overhead + if plugin.imports_wasi { WASI_OVERHEAD_BYTES } else { 0 });
@@ -45,12 +50,19 @@ impl MemoryLimiter {
             uncounted_bytes: if plugin.is_script() { usize::MAX } else { COMPONENT_UNCOUNTED_BYTES },
             charge,
             is_exceeded: false,
+            is_postponed: false,
         }
     }
 
     /// The total size of the instance's memories.
     pub(crate) fn used_bytes(&self) -> usize {
         self.memory_bytes - self.memory_left
+    }
+
+    fn charge_growth(&mut self, more: usize) -> Result<bool> {
+        self.is_postponed = !self.charge.grow(more);
+        wasmtime::ensure!(!self.is_postponed, "the call is postponed");
+        Ok(true)
     }
 }
 
@@ -66,14 +78,12 @@ impl ResourceLimiter for MemoryLimiter {
         }
         let uncounted = if current == 0 { more.min(self.uncounted_bytes) } else { 0 };
         self.uncounted_bytes -= uncounted;
-        self.charge.grow(more - uncounted);
-        Ok(true)
+        self.charge_growth(more - uncounted)
     }
 
     fn table_growing(&mut self, current: usize, desired: usize, _maximum: Option<usize>) -> Result<bool> {
         wasmtime::ensure!(desired <= MAX_TABLE_ELEMENTS, "table limit reached");
-        self.charge.grow(desired.saturating_sub(current) * size_of::<usize>());
-        Ok(true)
+        self.charge_growth(desired.saturating_sub(current) * size_of::<usize>())
     }
 
     fn instances(&self) -> usize {

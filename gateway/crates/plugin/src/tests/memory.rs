@@ -1,6 +1,10 @@
 //! The memory budget, with real instances.
 
+use std::pin::pin;
+use std::time::Instant;
+
 use super::*;
+use crate::memory::instance_charge::InstanceCharge;
 
 const MIB: usize = 1 << 20;
 /// Holds a table of 5 MiB from its start.
@@ -76,4 +80,59 @@ async fn an_instance_that_holds_state_outlasts_those_that_do_not() {
     }
     assert!(used_bytes(&plugins) <= 4 * MIB);
     assert_eq!(run_filter(&plugins, &keeper, messages(1)).await, [Ok(false)], "it remembers the source");
+}
+
+/// Stands for running calls that hold the rest of the budget, and the overdraft.
+fn exhaust_budget(plugins: &Plugins) -> [InstanceCharge; 2] {
+    [plugins.memory().free_for_instances(), 8 * MIB].map(|bytes| {
+        let mut charge = InstanceCharge::new(plugins.memory(), 0);
+        charge.grow(bytes);
+        charge
+    })
+}
+
+#[tokio::test]
+async fn only_the_use_that_lacks_memory_waits_for_it() {
+    let plugins = small_budget();
+    let text = "export default ({ type }, settings, state) => {
+        state.n = (state.n ?? 0) + 1;
+        return (type === 'a' || new Uint8Array(4 << 20).length > 0) && state.n === 2;
+    };";
+    let growing = configure(&plugins, &script(&plugins, World::Filter, text).await.unwrap(), "{}").await;
+    let quick = instance(&plugins, FILTER, "'a'").await;
+    let running_calls = exhaust_budget(&plugins);
+
+    let mut results = pin!(run_filter(&plugins, &growing, messages_of_types(["a", "large", "a"])));
+    let other_call = async {
+        while !growing.is_slow() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        run_filter(&plugins, &quick, messages(1)).await
+    };
+    tokio::select! {
+        results = &mut results => panic!("it has not waited on another thread: {results:?}"),
+        other = other_call => assert_eq!(other, [Ok(true)]),
+    }
+    drop(running_calls);
+    assert_eq!(results.await, [Ok(false), Ok(true), Ok(false)], "each message is counted once");
+    assert_eq!(growing.0.usage.snapshot().faults, [0; PluginFault::KINDS.len()]);
+    assert!(!growing.plugin_use().failures().has_crashed_recently(plugins.0.pool.limits(), Instant::now()));
+}
+
+#[tokio::test]
+async fn an_instance_that_holds_state_displaces_idle_ones_instead_of_waiting() {
+    let plugins = small_budget();
+    let idle = configure(&plugins, &script(&plugins, World::Filter, LARGE).await.unwrap(), r#"{"n":0}"#).await;
+    let text = "export default ({ type }, settings, state) => {
+        state.count ??= ((n) => () => ++n)(0);
+        return (type === 'a' || new Uint8Array(4 << 20).length > 0) && state.count() === 2;
+    };";
+    let keeper = configure(&plugins, &script(&plugins, World::Filter, text).await.unwrap(), "{}").await;
+    assert_eq!(run_filter(&plugins, &idle, messages(1)).await, [Ok(true)]);
+    assert_eq!(run_filter(&plugins, &keeper, messages(1)).await, [Ok(false)]);
+
+    let _running_calls = exhaust_budget(&plugins);
+    assert_eq!(run_filter(&plugins, &keeper, messages_of_types(["large"])).await, [Ok(true)], "it has its state");
+    assert_eq!(plugins.live_instances(), 1);
+    assert!(used_bytes(&plugins) <= 32 * MIB);
 }

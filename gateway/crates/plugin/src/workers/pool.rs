@@ -102,7 +102,12 @@ impl WorkerPool {
             );
             Ok(queue)
         };
-        let queues = (0..2 * cores).map(|number| spawn_worker(format!("tidegate-wasm-{number}"), Worker::run));
+        let queues = (0..2 * cores).map(|number| {
+            spawn_worker(
+                format!("tidegate-wasm-{number}"),
+                if number < cores { Worker::run_quick_uses } else { Worker::run },
+            )
+        });
         let queues = queues.collect::<Result<_, _>>().map_err(start_error)?;
         let trial_queue = spawn_worker("tidegate-trials".into(), Worker::run_at_low_priority).map_err(start_error)?;
         Ok(Self {

@@ -15,6 +15,7 @@ use super::poll_batch::PollBatch;
 use crate::calls::caller::{CallLimits, CallResults, PluginCaller};
 use crate::host::functions::{CallBatch, CallInput as _};
 use crate::host::wasi;
+use crate::memory::instance_charge::never_wait_on_this_thread;
 use crate::sandbox::cpu_time::CpuStopwatch;
 use crate::sandbox::guest::{LiveInstance, PluginCall};
 use crate::sandbox::instance_cache::InstanceCache;
@@ -134,6 +135,11 @@ impl Worker {
         if let Err(error) = lower_priority() {
             tracing::warn!(%error, "could not lower the priority of the thread for plugin trials");
         }
+        self.run(queue, inbox);
+    }
+
+    pub(crate) fn run_quick_uses(self, queue: &WorkerQueue, inbox: Receiver<WorkerCommand>) {
+        never_wait_on_this_thread();
         self.run(queue, inbox);
     }
 
