@@ -4,10 +4,12 @@
 
 It needs the same rights as `run.py`. Each load gets a new gateway, and creates subscriptions until one is refused. The
 run fails unless the refusal names a setting, each subscription that was accepted is served, and the same holds after
-the gateway has been killed and started again. The last load also fills the lookup tables and the keys.
+the gateway has been killed and started again. The last load also fills the lookup tables and the keys. Use a release
+build. The progress goes to standard error.
 """
 
 import argparse
+import itertools
 import json
 import sys
 import tempfile
@@ -24,11 +26,11 @@ LARGEST_MIB = {"small": 5, "standard": 28}
 # Nearly the limits on one table, and on those of a tenant.
 TABLE_MIB = {"small": [11, 11], "standard": [23, 23]}
 INSTANCES = {"small": 100, "standard": 1000}
-# The last uses of a load are created one by one, until one is refused.
-SINGLE_USES = 40
+USES_PER_SITE_FILE = 100
 FAULT_KINDS = ["trap", "deadline", "memory", "output", "refused", "state_full", "unavailable", "quarantined"]
 READINGS = 2
 KEY_READINGS = 30
+STARTED = time.monotonic()
 
 
 @dataclass
@@ -36,10 +38,16 @@ class Load:
     script: str
     max_uses: int
     fills_state: bool = False
+    # This many uses must fit. The others are created one by one, until one is refused.
+    min_uses: int = 0
 
 
 def loads(profile):
     table = f"new Uint8Array({LARGEST_MIB[profile]} << 20).fill(1)"
+    counter = "export default (m, s, state) => (state.n = (state.n ?? 0) + 1) > 0"
+    deep = f"""const descend = (depth) => depth === 0 || descend(depth - 1{", 0" * 2000});
+    export default (m, s, state) => descend(40)"""
+    instances = INSTANCES[profile]
     return {
         # Large from the start, so the budget refuses one.
         "large": Load(f"const table = {table}; export default () => table.length > 0", 40),
@@ -47,9 +55,15 @@ def loads(profile):
         "growing": Load(f"let table; export default () => (table ??= {table}).length > 0", 24),
         # The gateway cannot store a function, so only the instance holds this state.
         "pinned": Load(f"export default (m, s, state) => !!(state.f ??= ((t) => () => t)({table}))", 24),
-        "many": Load("export default (m, s, state) => (state.n = (state.n ?? 0) + 1) > 0", INSTANCES[profile] + 1),
+        "many": Load(counter, instances + 1, min_uses=instances),
+        # Each instance writes to most of its stack, which is in its initial memory.
+        "deep": Load(deep, instances // 2, min_uses=instances // 2),
         "everything": Load(f"const table = {table}; export default () => table.length > 0", 40, fills_state=True),
     }
+
+
+def show_progress(text):
+    print(f"    {time.monotonic() - STARTED:4.0f} s: {text}", file=sys.stderr, flush=True)
 
 
 def upload(gateway, name, script):
@@ -106,6 +120,7 @@ def serve(gateway, device, uses):
         while metric(gateway, "tidegate_plugin_messages_total", 'plugin="load"') < reading * uses:
             assert time.monotonic() < deadline, "not all uses are served"
             time.sleep(0.2)
+        show_progress(f"reading {reading} has reached {uses} uses")
     for kind in FAULT_KINDS:
         assert not metric(gateway, "tidegate_plugin_faults_total", 'plugin="load"', f'kind="{kind}"'), kind
 
@@ -131,15 +146,20 @@ class PeakMeter:
 
 
 def try_load(options, directory, load):
+    """Returns the figures for the table, and below them the refusal."""
     with running_gateway(options, directory) as (gateway, cgroup), PeakMeter(cgroup) as first:
         upload(gateway, "load", load.script)
         if load.fills_state:
             fill_state(gateway, options.profile)
         device = gateway.call("POST", "/inventory/managedObjects", {"c8y_IsDevice": {}})["id"]
-        # Each site file is compared with all subscriptions, so a thousand files would take minutes.
-        uses = max(load.max_uses - SINGLE_USES, 0)
-        refusal = subscribe(gateway, device, "load", range(uses))
-        assert refusal is None, refusal
+        refusal = None
+        uses = 0
+        # Each site file is compared with all subscriptions, so one file for each use would take minutes.
+        for numbers in itertools.batched(range(load.min_uses), USES_PER_SITE_FILE, strict=False):
+            refusal = subscribe(gateway, device, "load", numbers)
+            assert refusal is None, refusal
+            uses += len(numbers)
+            show_progress(f"{uses} uses exist")
         while uses < load.max_uses and not (refusal := subscribe(gateway, device, "load", [uses])):
             uses += 1
         assert refusal is None or "(plugins." in refusal, refusal
@@ -147,9 +167,8 @@ def try_load(options, directory, load):
         counted_bytes = metric(gateway, "tidegate_plugin_budget_used_bytes")
     with running_gateway(options, directory) as (gateway, cgroup), PeakMeter(cgroup) as second:
         serve(gateway, device, uses)
-    print(f"{uses:5} {counted_bytes / 1e6:5.0f} MB {first.bytes / 1e6:5.0f} MB {second.bytes / 1e6:5.0f} MB")
-    if refusal:
-        print(f"    {refusal}")
+    figures = f"{uses:5} {counted_bytes / 1e6:5.0f} MB {first.bytes / 1e6:5.0f} MB {second.bytes / 1e6:5.0f} MB"
+    return f"{figures}\n    {refusal}" if refusal else figures
 
 
 def main():
@@ -163,13 +182,14 @@ def main():
     failed = []
     print(f"{'load':12} {'uses':>5} {'counted':>8} {'peak':>8} {'restart':>8}")
     for name in options.loads or all_loads:
-        print(f"{name:12} ", end="", flush=True)
+        show_progress(f"starting {name}")
         try:
             with tempfile.TemporaryDirectory() as directory:
-                try_load(options, Path(directory), all_loads[name])
+                result = try_load(options, Path(directory), all_loads[name])
         except (AssertionError, OSError) as error:
-            print(f"FAILED: {error!r}")
+            result = f"FAILED: {error!r}"
             failed.append(name)
+        print(f"{name:12} {result}", flush=True)
     sys.exit(f"failed: {', '.join(failed)}" if failed else 0)
 
 

@@ -96,6 +96,7 @@ impl LiveDriver {
             live.begin_call(stopwatch, caller.limits.call_timeout());
             live.store.data_mut().set_clock(|| Clock::system().now_ms());
             let step = driver::handle(&mut live, &event, elapsed_ms, &commands);
+            live.store.data_mut().limiter.stop_meter();
             let step = settle_memory(&mut live).and(step);
             let host = live.store.data_mut();
             host.flush_wasi_output(step.is_err());

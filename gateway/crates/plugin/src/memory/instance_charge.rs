@@ -32,6 +32,10 @@ pub(crate) struct InstanceCharge {
     overdraft: Option<usize>,
     /// How much of `bytes` the ledger counts as pinned.
     pinned_bytes: usize,
+    /// The initial memory that `bytes` leaves out, because the guest is not known to have touched it.
+    untouched_bytes: usize,
+    /// How much memory the guest may have touched, of all kinds.
+    touched_bytes: usize,
     /// Whether a call can be ended halfway and repeated on a new instance.
     pub(crate) may_be_postponed: bool,
 }
@@ -39,7 +43,17 @@ pub(crate) struct InstanceCharge {
 impl InstanceCharge {
     pub(crate) fn new(budget: &MemoryBudget, key: u64) -> Self {
         let share = budget.read().share_of(key);
-        Self { budget: budget.clone(), key, share, bytes: 0, overdraft: None, pinned_bytes: 0, may_be_postponed: false }
+        Self {
+            budget: budget.clone(),
+            key,
+            share,
+            bytes: 0,
+            overdraft: None,
+            pinned_bytes: 0,
+            untouched_bytes: 0,
+            touched_bytes: 0,
+            may_be_postponed: false,
+        }
     }
 
     /// Treats the instance as being within its share, whatever its size.
@@ -89,9 +103,21 @@ impl InstanceCharge {
         true
     }
 
+    /// Adds memory that counts only once the guest has touched more than is counted.
+    pub(crate) fn add_untouched(&mut self, bytes: usize) {
+        self.untouched_bytes += bytes;
+    }
+
+    /// Takes effect at the end of the call.
+    pub(crate) fn record_touched(&mut self, bytes: usize) {
+        self.touched_bytes = self.touched_bytes.saturating_add(bytes);
+    }
+
     /// Ends a call, and returns the overdraft. [`MemoryBudget::enforce`] must follow.
     pub(crate) fn settle(&mut self, is_pinned: bool) {
-        let bytes = self.bytes();
+        let newly_touched = self.touched_bytes.saturating_sub(self.bytes()).min(self.untouched_bytes);
+        self.untouched_bytes -= newly_touched;
+        let bytes = self.bytes() + newly_touched;
         let pinned_bytes = if is_pinned { bytes } else { 0 };
         if (bytes, pinned_bytes) != (self.bytes, self.pinned_bytes) {
             self.record(bytes, pinned_bytes);
@@ -103,10 +129,10 @@ impl InstanceCharge {
 
     /// Ends a call of a driver, which is in no cache. Returns false if it has grown the most, and must give way.
     pub(crate) fn settle_driver(&mut self) -> bool {
-        let has_grown = self.bytes() > self.pinned_bytes;
+        let bytes_before = self.pinned_bytes;
         self.settle(true);
         let excess = self.bytes.saturating_sub(self.share);
-        if has_grown && excess > 0 {
+        if self.bytes > bytes_before && excess > 0 {
             self.budget.reclaim(0, EvictionRank::lowest_of(EvictionClass::Pinned, excess));
             if excess > SMALL_INSTANCE_BYTES && self.budget.read().ledger.has_too_much_pinned_excess() {
                 self.record_eviction(EvictionClass::Pinned);

@@ -134,6 +134,7 @@ impl LiveInstance {
             Ok(Err(text)) => return Err(refusal_fault(&text)),
             Err(error) => return Err(fault_from_error(&store, &error)),
         };
+        store.data_mut().limiter.stop_meter();
         guest.check()?;
         // A script says itself when it leaves state in its instance.
         if !loaded.is_script() && guest.state() == State::PerSource {
@@ -179,8 +180,10 @@ impl LiveInstance {
         self.store.data_mut().item = instance.table_item();
         self.store.data_mut().limiter.charge.transfer(instance.0.hash);
         let scripting = runner.tidegate_script_runner_scripting();
-        matches!(load_script(runner, &mut self.store, *world, script), Ok(Ok(())))
-            && matches!(scripting.call_configure(&mut self.store, instance.settings()), Ok(Ok(false)))
+        let is_configured = matches!(load_script(runner, &mut self.store, *world, script), Ok(Ok(())))
+            && matches!(scripting.call_configure(&mut self.store, instance.settings()), Ok(Ok(false)));
+        self.store.data_mut().limiter.stop_meter();
+        is_configured
     }
 
     pub(crate) fn properties(&self) -> InstanceProperties {
@@ -288,6 +291,7 @@ impl LiveInstance {
         self.begin_call(stopwatch, timeout);
         let results = C::call(self, batch);
         let host = self.store.data_mut();
+        host.limiter.stop_meter();
         host.flush_wasi_output(results.is_err() || self.crash.is_some());
         host.batch = None;
         host.state.store = None;
@@ -447,9 +451,10 @@ pub(crate) fn check_result_count<T>(results: Vec<T>, messages: &[Arc<Message>]) 
     }
 }
 
-/// Interrupts the next call when `stopwatch` reaches `timeout`.
+/// Interrupts the next call when `stopwatch` reaches `timeout`, and starts to count its page faults.
 fn set_deadline(store: &mut Store<HostState>, stopwatch: CpuStopwatch, timeout: Duration) {
     store.data_mut().budget = CpuBudget::new(stopwatch, timeout);
+    store.data_mut().limiter.start_meter();
     store.set_epoch_deadline(EpochTicker::ticks_for(timeout));
 }
 

@@ -2,6 +2,7 @@
 
 use wasmtime::{ResourceLimiter, Result};
 
+use super::page_faults::faulted_bytes;
 use crate::memory::instance_charge::InstanceCharge;
 use crate::{PluginInstance, PluginLimits, World};
 
@@ -11,8 +12,8 @@ const COMPONENT_OVERHEAD_BYTES: usize = 64 << 10;
 const SCRIPT_OVERHEAD_BYTES: usize = 512 << 10;
 /// The most that the handles and the buffered output of a guest with WASI take.
 const WASI_OVERHEAD_BYTES: usize = 128 << 10;
-/// This much of a component's initial memory is not counted. It is the stack of a Rust component, and its constants.
-/// The stack is hardly touched, and all instances share the pages of the constants.
+/// This much of a component's initial memory counts only once it is touched. It is the stack of a Rust component, and its
+/// constants. The stack is hardly used, and all instances share the pages of the constants.
 const COMPONENT_UNCOUNTED_BYTES: usize = (1 << 20) + (64 << 10);
 
 /// Limits the memories and tables of one instance.
@@ -22,6 +23,10 @@ pub(crate) struct MemoryLimiter {
     max_instances: usize,
     /// How much more initial memory is not counted. A component can have several memories.
     uncounted_bytes: usize,
+    /// Whether the guest's page faults are counted. Built-in plugins are known to touch little of their initial memory.
+    is_metered: bool,
+    /// The result of [`faulted_bytes`] at the start of the current call.
+    meter_start: Option<u64>,
     pub(crate) charge: InstanceCharge,
     /// Set once the guest has exceeded its memory limit.
     pub(crate) is_exceeded: bool,
@@ -48,6 +53,8 @@ impl MemoryLimiter {
             memory_left: memory_bytes,
             max_instances: limits.core_instances,
             uncounted_bytes: if plugin.is_script() { usize::MAX } else { COMPONENT_UNCOUNTED_BYTES },
+            is_metered: instance.plugin().id().tenant.is_some(),
+            meter_start: None,
             charge,
             is_exceeded: false,
             is_postponed: false,
@@ -57,6 +64,20 @@ impl MemoryLimiter {
     /// The total size of the instance's memories.
     pub(crate) fn used_bytes(&self) -> usize {
         self.memory_bytes - self.memory_left
+    }
+
+    /// Call this before the guest runs.
+    pub(crate) fn start_meter(&mut self) {
+        if self.is_metered {
+            self.meter_start = faulted_bytes();
+        }
+    }
+
+    /// Call this afterwards, on the same thread.
+    pub(crate) fn stop_meter(&mut self) {
+        if let Some(bytes) = self.meter_start.take().and_then(|start| faulted_bytes()?.checked_sub(start)) {
+            self.charge.record_touched(usize::try_from(bytes).unwrap_or(usize::MAX));
+        }
     }
 
     fn charge_growth(&mut self, more: usize) -> Result<bool> {
@@ -78,6 +99,7 @@ impl ResourceLimiter for MemoryLimiter {
         }
         let uncounted = if current == 0 { more.min(self.uncounted_bytes) } else { 0 };
         self.uncounted_bytes -= uncounted;
+        self.charge.add_untouched(uncounted);
         self.charge_growth(more - uncounted)
     }
 

@@ -6,4 +6,5 @@ pub(crate) mod guest;
 pub(crate) mod instance_cache;
 pub(crate) mod limits;
 pub(crate) mod memory_limiter;
+mod page_faults;
 pub(crate) mod wasm_engine;

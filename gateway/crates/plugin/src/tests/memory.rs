@@ -136,3 +136,23 @@ async fn an_instance_that_holds_state_displaces_idle_ones_instead_of_waiting() {
     assert_eq!(plugins.live_instances(), 1);
     assert!(used_bytes(&plugins) <= 32 * MIB);
 }
+
+#[tokio::test]
+async fn initial_memory_counts_once_a_script_touches_it() {
+    let plugins = small_budget();
+    // The engine puts the arguments of a call on its stack.
+    let zeros = ", 0".repeat(2_000);
+    let text = format!(
+        "const descend = (depth) => depth === 0 || descend(depth - 1{zeros});
+        export default ({{ type }}) => descend(type === 'deep' ? 40 : 1);"
+    );
+    let filter = configure(&plugins, &script(&plugins, World::Filter, &text).await.unwrap(), "{}").await;
+    let used_after = async |kind: &str| {
+        assert_eq!(run_filter(&plugins, &filter, messages_of_types([kind])).await, [Ok(true)]);
+        (used_bytes(&plugins), filter.0.usage.memory_bytes())
+    };
+    let (counted_before, size_before) = used_after("shallow").await;
+    let (counted, size) = used_after("deep").await;
+    let touched = counted - counted_before - (size - size_before);
+    assert!(touched > 256 << 10, "{counted_before} to {counted} bytes, of {size_before} and {size}");
+}
