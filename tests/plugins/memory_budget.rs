@@ -2,8 +2,9 @@
 
 use serde_json::{Value, json};
 
+use super::processors::{post_all, subscribe};
 use crate::devices::inputs::upload_script;
-use crate::harness::{Gateway, eventually, measurement_subscription, value_of};
+use crate::harness::{Gateway, eventually, measurement, measurement_subscription, value_of};
 
 const MIB: usize = 1 << 20;
 const SETTING: &str = "(plugins.total_memory_bytes)";
@@ -78,4 +79,30 @@ async fn the_plan_of_a_site_file_counts_its_uses_together() {
     // Equal uses share an instance, and a use with new settings takes the place of the old one.
     apply(&[0, 1, 2, 2]).await.expect(200);
     apply(&[7, 1, 2, 2]).await.expect(200);
+}
+
+async fn wait_for_problem(gateway: &Gateway, plugin: &str, problem: &str) {
+    let names_use = |line: &str| line.contains(&format!("{plugin} version 1 in")) && line.contains(problem);
+    eventually(problem, async || gateway.run(&["status"], "").1.lines().any(names_use).then_some(())).await;
+}
+
+#[tokio::test]
+async fn a_leak_is_named_although_no_message_is_lost() {
+    let config = "[plugins]\nscript_memory_bytes = 8388608\nstate_bytes = 1024\nstate_total_bytes = 1024\n";
+    let gateway = Gateway::with_config(config).await;
+    let memory = "const kept = []; export default () => kept.push(new Uint8Array(1 << 20)) > 0;";
+    let keys = "import { keys } from 'tidegate';
+    export default ({ body }) => { keys.set(`${body.c8y_Reading.R.value}`, 'x'); return true; };";
+    upload_script(&gateway, "memory&world=filter", memory).await.expect(201);
+    upload_script(&gateway, "keys&world=filter", keys).await.expect(201);
+    let extension = |plugin: &str| json!({"filters": [{"plugin": plugin}], "onFault": "set-aside"});
+    let (_, mut consumer) = subscribe(&gateway, "Memory", extension("memory")).await;
+    let _keys = subscribe(&gateway, "Keys", extension("keys")).await;
+    let pump = gateway.device("pump").await;
+    post_all(&gateway, (0..10).map(|value| measurement(&pump, "t", value))).await;
+    for value in 0..10 {
+        assert_eq!(value_of(&consumer.receive().await.json()), value);
+    }
+    wait_for_problem(&gateway, "memory", "has exceeded its memory limit, and was restarted").await;
+    wait_for_problem(&gateway, "keys", "has exceeded a limit on its state and keys").await;
 }

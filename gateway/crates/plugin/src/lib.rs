@@ -60,6 +60,7 @@ pub use self::configured_plugin::PluginInstance;
 pub use self::cryptography::certificate::Certificate;
 pub use self::cryptography::driver_key::DriverKey;
 pub use self::expressions::{Expression, ExpressionBatch};
+pub use self::faults::exhaustion::ExhaustedResource;
 use self::faults::quarantine::Quarantine;
 pub use self::faults::quarantine::{QuarantineChange, QuarantineEntry};
 pub use self::faults::usage_and_failures::{LastFault, PluginUsage};

@@ -4,6 +4,7 @@ use std::ptr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use super::exhaustion::ExhaustedResource;
 use super::failure_tracker::{Crash, FailurePolicy};
 use super::quarantine::Quarantine;
 use crate::host::functions::CallInput;
@@ -86,6 +87,12 @@ pub(crate) fn record_failed_call<M: CallInput>(
         | PluginFault::Unavailable(_)
         | PluginFault::Loading => false,
     };
+    // After a leak, the messages succeed on a new instance, so no result will have this fault.
+    if let Some(resource) = ExhaustedResource::of(fault) {
+        for plugin_use in instance.by_uses(messages).flat_map(|(_, uses)| uses) {
+            plugin_use.record_exhaustion(resource);
+        }
+    }
     let first_uses = instance.uses_of(&messages[0]);
     // Otherwise the retry of each message shows whose it is.
     let are_uses_known = messages.iter().all(|message| ptr::eq(instance.uses_of(message), first_uses));

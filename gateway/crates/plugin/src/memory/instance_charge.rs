@@ -170,7 +170,7 @@ impl InstanceCharge {
             let is_large = self.bytes > SMALL_INSTANCE_BYTES;
             let effect = match class {
                 EvictionClass::Pinned => ShortageEffect::StateLost,
-                EvictionClass::Busy if is_large => ShortageEffect::Restarted,
+                EvictionClass::Busy | EvictionClass::Stale if is_large => ShortageEffect::Restarted,
                 // Otherwise, it gives way only briefly, for example to a trial.
                 EvictionClass::WithinShare if is_large && books.ledger.is_overcommitted() => ShortageEffect::Restarted,
                 _ => return,

@@ -110,11 +110,12 @@ impl StateAccount {
         let largest = books.largest_holder(limit);
         let cause = format!("its state and keys cannot grow beyond {}", format_bytes(self.bytes() as u64));
         let refusal = MemoryRefusal::new(&cause, limit, largest.as_ref(), &self.owner.tenant);
-        if let Some((LargestHolder::Use(owner), bytes)) = largest {
-            let shortage =
-                MemoryShortage { owner, bytes, effect: ShortageEffect::StateRefused, setting: limit.setting };
-            books.record_shortage(shortage, Instant::now());
-        }
+        let (owner, bytes) = match largest {
+            Some((LargestHolder::Use(owner), bytes)) => (owner, bytes),
+            _ => (self.owner.clone(), self.bytes()),
+        };
+        let shortage = MemoryShortage { owner, bytes, effect: ShortageEffect::StateRefused, setting: limit.setting };
+        books.record_shortage(shortage, Instant::now());
         refusal
     }
 }

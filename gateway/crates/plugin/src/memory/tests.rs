@@ -126,6 +126,15 @@ fn a_use_that_fills_the_state_leaves_memory_to_others_and_is_named() {
 }
 
 #[test]
+fn a_use_that_fills_the_state_is_named_even_if_tables_are_larger() {
+    let budget = MemoryBudget::default();
+    budget.set_table_bytes(140 * MIB);
+    let account = budget.state_account(owner("t1", 1));
+    assert!(fill(&account).to_string().contains("is held by lookup tables"));
+    assert_eq!(budget.shortages()[0].owner, owner("t1", 1));
+}
+
+#[test]
 fn state_can_grow_although_stored_uses_exceed_the_budget() {
     let budget = MemoryBudget::default();
     let large = MemoryNeed { instance_bytes: 24 * MIB, is_pinned: false, has_state: true };

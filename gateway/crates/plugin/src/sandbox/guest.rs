@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use tidegate_base::message::Message;
+use wasmtime::component::ResourceTableError;
 use wasmtime::{Store, Trap, UpdateDeadline};
 
 use super::bindings::filter::Filter;
@@ -23,6 +24,7 @@ use super::bindings::transform::exports::tidegate::plugin::transforming;
 use super::cpu_time::{CpuBudget, CpuStopwatch};
 use super::wasm_engine::EpochTicker;
 use crate::calls::decoder::DecoderExports;
+use crate::faults::exhaustion::TOO_MANY_HANDLES;
 use crate::host::driver::state::DriverCall;
 use crate::host::functions::{CallBatch, CallInput, HostState, SharedServices, truncate};
 use crate::host::json_pointer as pointer;
@@ -478,7 +480,11 @@ pub(crate) fn fault_from_error(store: &Store<HostState>, error: &wasmtime::Error
         }
         _ => {
             let text = error.root_cause().to_string();
-            // wasmtime has no public type for these two errors.
+            // wasmtime has no public type for these errors, except for a full table of WASI's resources.
+            let is_table_full = matches!(error.downcast_ref(), Some(ResourceTableError::Full));
+            if is_table_full || text.contains("store handle limit exceeded") {
+                return PluginFault::Trap(TOO_MANY_HANDLES.into());
+            }
             if text.contains("fuel allocated for hostcalls") {
                 return PluginFault::Output("more data than plugins.copy_bytes allows".into());
             }

@@ -1,6 +1,9 @@
 //! What a component gets through WASI.
 
+use wasmtime_wasi::p2::bindings::clocks::monotonic_clock::Host as _;
+
 use super::*;
+use crate::sandbox::guest::fault_from_error;
 
 #[tokio::test]
 async fn wasi_gives_a_log_a_time_and_random_bytes_and_nothing_else() {
@@ -33,4 +36,21 @@ async fn wasi_gives_a_log_a_time_and_random_bytes_and_nothing_else() {
     assert_eq!(entries.last().unwrap().stack.as_deref(), Some("Traceback:\n  line 3\nKeyError: 'x'"));
     let refusal = call("huge-random").await;
     assert!(refusal.starts_with("the plugin failed: ") && refusal.contains("1099511627776"), "{refusal}");
+}
+
+#[tokio::test]
+async fn a_guest_cannot_have_more_than_a_thousand_resources() {
+    let plugins = start(&quick_limits());
+    let probe = configure(&plugins, &load(&plugins, &component("faulty/wasi-probe")).await.unwrap(), "null").await;
+    let mut live = plugins.0.pool.start_trial_instance(&probe).await.unwrap();
+    let wasi = live.store.data_mut().wasi.as_deref_mut().unwrap();
+    // Each subscription takes two resources: a timer, and the pollable for it.
+    for _ in 0..500 {
+        wasi.subscribe_duration(1).unwrap();
+    }
+    let error = wasi.subscribe_duration(1).unwrap_err();
+    let fault = fault_from_error(&live.store, &error);
+    assert_eq!(fault.to_string(), "the plugin failed: too many open handles, such as streams of WASI");
+    assert_eq!(ExhaustedResource::of(&fault), Some(ExhaustedResource::Handles));
+    assert_eq!(live.store.max_component_handles(), 1_000, "the guest's own resources have the same limit");
 }

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 use tidegate_base::message::Tenant;
 
+use crate::faults::exhaustion::ExhaustedResource;
 use crate::faults::failure_tracker::FailureTracker;
 use crate::faults::usage_and_failures::UsageCounters;
 use crate::workers::pace::Pace;
@@ -83,8 +84,6 @@ pub struct RecentFaults {
     pub count: u64,
     /// How many of them exceeded the time limit.
     pub timeouts: u64,
-    /// How many of them exceeded the memory limit.
-    pub out_of_memory: u64,
     last: Instant,
 }
 
@@ -98,6 +97,7 @@ pub struct PluginUse {
     is_quarantined: AtomicBool,
     pub(crate) pace: Pace,
     recent_faults: Mutex<Option<RecentFaults>>,
+    exhausted: Mutex<Option<(ExhaustedResource, Instant)>>,
 }
 
 impl PluginUse {
@@ -110,6 +110,7 @@ impl PluginUse {
             is_quarantined: AtomicBool::new(false),
             pace: Pace::default(),
             recent_faults: Mutex::default(),
+            exhausted: Mutex::default(),
         }
     }
 
@@ -155,19 +156,32 @@ impl PluginUse {
         self.recent_faults.lock().filter(|faults| now.saturating_duration_since(faults.last) < RECENT_FAULT_PERIOD)
     }
 
+    /// What the plugin has used up in the 15 minutes before `now`, even if no message has failed because of that.
+    #[must_use]
+    pub fn exhausted_resource(&self, now: Instant) -> Option<ExhaustedResource> {
+        let (resource, time) = (*self.exhausted.lock())?;
+        (now.saturating_duration_since(time) < RECENT_FAULT_PERIOD).then_some(resource)
+    }
+
+    pub(crate) fn record_exhaustion(&self, resource: ExhaustedResource) {
+        *self.exhausted.lock() = Some((resource, Instant::now()));
+    }
+
     pub(crate) fn record_fault(&self, fault: &PluginFault) {
         // A placeholder has the same use as the plugin that it stands in for.
         if *fault == PluginFault::Loading {
             return;
         }
         self.counters.record_fault(fault, 1);
+        if let Some(resource) = ExhaustedResource::of(fault) {
+            self.record_exhaustion(resource);
+        }
         if fault.is_from_call() {
             let last = Instant::now();
             let earlier = self.recent_faults(last);
-            let mut faults = earlier.unwrap_or(RecentFaults { count: 0, timeouts: 0, out_of_memory: 0, last });
+            let mut faults = earlier.unwrap_or(RecentFaults { count: 0, timeouts: 0, last });
             faults.count += 1;
             faults.timeouts += u64::from(*fault == PluginFault::Deadline);
-            faults.out_of_memory += u64::from(*fault == PluginFault::Memory);
             *self.recent_faults.lock() = Some(RecentFaults { last, ..faults });
         }
     }
@@ -176,6 +190,7 @@ impl PluginUse {
     pub(crate) fn forget_failures(&self) {
         self.failures().forget_failures();
         *self.recent_faults.lock() = None;
+        *self.exhausted.lock() = None;
     }
 
     pub(crate) fn failures(&self) -> MutexGuard<'_, FailureTracker> {

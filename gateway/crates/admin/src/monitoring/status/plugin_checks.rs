@@ -10,7 +10,7 @@ use tidegate_base::text::format_bytes;
 use tidegate_base::time::timestamps;
 use tidegate_engine::backlog::TopicStatistics;
 use tidegate_engine::subscription_extension::OnFault;
-use tidegate_plugin::{MemoryShortage, PluginUse, RecentFaults, ShortageEffect};
+use tidegate_plugin::{ExhaustedResource, MemoryShortage, PluginUse, ShortageEffect};
 
 use super::display_names::DisplayNames;
 use super::pluralize;
@@ -62,11 +62,20 @@ fn find_problem(app: &AdminState, plugin_use: &PluginUse, shortages: &[MemorySho
     if let Some(shortage) = shortages.iter().find(|shortage| shortage.owner == plugin_use.memory_owner()) {
         return Some((Condition::Full, describe_shortage(shortage)));
     }
-    let RecentFaults { count, timeouts, out_of_memory, .. } = plugin_use.recent_faults(Instant::now())?;
+    let now = Instant::now();
+    let (count, timeouts) = plugin_use.recent_faults(now).map_or((0, 0), |faults| (faults.count, faults.timeouts));
     let text = if timeouts > 0 {
         format!("has exceeded its time limit (plugins.call_ms); recent faults: {count}")
-    } else if out_of_memory > 0 {
-        format!("has exceeded its memory limit; recent faults: {count}")
+    } else if let Some(resource) = plugin_use.exhausted_resource(now) {
+        let limit = match resource {
+            ExhaustedResource::Memory => "its memory limit",
+            ExhaustedResource::State => "a limit on its state and keys",
+            ExhaustedResource::Handles => "its limit on open handles",
+        };
+        let effect = if count > 0 { format!("; recent faults: {count}") } else { ", and was restarted".to_owned() };
+        format!("has exceeded {limit}{effect}")
+    } else if count == 0 {
+        return None;
     } else {
         // Messages that are held or set aside are a problem of their queue.
         let route = app.routes.get(plugin_use.tenant(), plugin_use.item().route_id()?)?;
