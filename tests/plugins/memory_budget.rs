@@ -106,3 +106,30 @@ async fn a_leak_is_named_although_no_message_is_lost() {
     wait_for_problem(&gateway, "memory", "has exceeded its memory limit, and was restarted").await;
     wait_for_problem(&gateway, "keys", "has exceeded a limit on its state and keys").await;
 }
+
+#[tokio::test]
+async fn a_canary_needs_memory_for_its_copy_of_the_state_and_a_new_version_does_not() {
+    let gateway = Gateway::with_config("[plugins]\nstate_memory_bytes = 1048576\n").await;
+    let first_only = "export default (message, settings, state) => !state.text && !!(state.text = 'x'.repeat(30000));";
+    upload_script(&gateway, "first&world=filter", first_only).await.expect(201);
+    let (path, mut consumer) = subscribe(&gateway, "First", json!({"filters": [{"plugin": "first"}]})).await;
+    let mut devices = Vec::new();
+    for number in 0..20 {
+        devices.push(gateway.device(&format!("meter {number}")).await);
+    }
+    post_all(&gateway, devices.iter().map(|device| measurement(device, "t", 1))).await;
+    consumer.take(20).await;
+
+    upload_script(&gateway, "first&world=filter", first_only).await.expect(201);
+    let start_canary =
+        |share: f64| gateway.put(&format!("{path}/canary"), &json!({"plugin": "first", "version": 2, "share": share}));
+    let error = start_canary(1.0).await.expect_error(422, "(plugins.state_memory_bytes)");
+    assert!(error.contains("it needs 5") && error.contains("KiB more memory"), "{error}");
+    start_canary(0.01).await.expect(200);
+    gateway.call("POST", &format!("{path}/canary/promote")).await.expect(204);
+
+    // Another state would not fit if the state of both versions counted.
+    devices.push(gateway.device("new meter").await);
+    post_all(&gateway, devices.iter().map(|device| measurement(device, "t", 2))).await;
+    assert_eq!(consumer.receive().await.json()["source"]["id"], devices[20]);
+}

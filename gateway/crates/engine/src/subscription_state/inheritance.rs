@@ -37,6 +37,17 @@ impl SubscriptionState {
             self.write(transaction.handle(), None, changes, None).expect("invariant: no limits apply");
         }
     }
+
+    /// By how much the state grows if the canary of `new` starts with its copy, and any canary of `old` ends.
+    #[must_use]
+    pub fn canary_growth_bytes(&self, old: &SubscriptionRoute, new: &SubscriptionRoute) -> usize {
+        let entries = self.entries.lock();
+        let canaries = successions(old, new).into_iter().filter(|succession| succession.new_canary.is_some());
+        let copies = canaries.flat_map(|succession| succession.changes(&entries.table));
+        let copied: isize = copies.map(|(key, value)| value.usage(&key).bytes).sum();
+        let ended = StateScope::of_canary(old).filter(|scope| scope.is_derived());
+        (copied - ended.map_or(0, |scope| entries.usage(scope).bytes)).max(0).cast_unsigned()
+    }
 }
 
 impl Succession<'_> {

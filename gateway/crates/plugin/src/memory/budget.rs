@@ -75,6 +75,16 @@ impl MemoryBudget {
         self.read().check_free(bytes, 0, tenant)
     }
 
+    /// Checks that a new use of a tenant can start with this much state.
+    ///
+    /// # Errors
+    /// If its state could not grow to that size.
+    pub fn check_new_state(&self, bytes: usize, tenant: &Tenant) -> Result<(), MemoryRefusal> {
+        let books = self.read();
+        let (max_bytes, limit) = books.ledger.max_new_state();
+        if bytes <= max_bytes { Ok(()) } else { Err(books.refuse(bytes, max_bytes, limit, tenant)) }
+    }
+
     /// Sets the size of all lookup tables, and drops instances that no longer fit.
     pub fn set_table_bytes(&self, bytes: usize) {
         self.update(|books| books.ledger.tables = bytes);

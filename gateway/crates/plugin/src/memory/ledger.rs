@@ -103,6 +103,12 @@ impl Ledger {
         }
     }
 
+    /// The most state that a use without any could add, and the limit that allows so little.
+    pub(super) fn max_new_state(&self) -> (usize, Limit) {
+        let (free, limit) = self.free_for_state();
+        (self.state_share() + free / (STATE_PER_FREE_BYTE + 1) * STATE_PER_FREE_BYTE, limit)
+    }
+
     fn max_instances(&self) -> usize {
         self.capacity.saturating_sub(self.tables + self.state_shares + self.state).max(self.floor())
     }

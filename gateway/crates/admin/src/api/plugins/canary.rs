@@ -132,7 +132,14 @@ async fn update(
     let _subscription_guard = app.subscription_lock.lock().await;
     check_unchanged(&app, &caller, &id, &old_route)?;
     loader.ensure_not_deleted([&canary.named]).await?;
-    let route = store_and_activate(&app, tenant, old_route.with_canary(canary, instance)).await?;
+    let route = old_route.with_canary(canary, instance);
+    if let Some(state) = app.routes.existing_state(tenant, route.id)
+        && let Err(refusal) =
+            app.plugins.memory().check_new_state(state.canary_growth_bytes(&old_route, &route), tenant)
+    {
+        return Err(InvalidInput::new("share", format!("is too large for a copy of the state: {refusal}")).into());
+    }
+    let route = store_and_activate(&app, tenant, route).await?;
     Ok(canary_response(&app, &caller, &route, old_route.extension.canary.as_ref()))
 }
 
