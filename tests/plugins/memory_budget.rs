@@ -1,5 +1,7 @@
 //! All plugins and lookup tables share `plugins.total_memory_bytes`.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use super::processors::{post_all, subscribe};
@@ -25,6 +27,12 @@ fn large_filter(number: usize) -> Value {
     json!([{"plugin": "large", "settings": {"n": number}}])
 }
 
+/// Takes about 6 MB.
+fn large_table() -> String {
+    let rows: String = (0..6_000).map(|key| format!("{key},{}\n", "x".repeat(1_000))).collect();
+    format!("key,note\n{rows}")
+}
+
 fn subscription(number: usize, device: &str) -> Value {
     let mut subscription = measurement_subscription(&format!("Sub{number}"), device);
     subscription["tidegate"] = json!({"filters": large_filter(number), "onFault": "drop"});
@@ -41,8 +49,7 @@ async fn new_uses_are_refused_but_stored_ones_are_served_and_named() {
     let refused = gateway.post("/notification2/subscriptions", &subscription(3, &pump)).await;
     let error = refused.expect_error(422, SETTING);
     assert!(error.contains("it needs 6.") && error.contains("is held by 'large' in subscription"), "{error}");
-    let rows: String = (0..6_000).map(|key| format!("{key},{}\n", "x".repeat(1_000))).collect();
-    let upload = gateway.call("PUT", "/tidegate/v1/tables/notes").body("text/csv", format!("key,note\n{rows}"));
+    let upload = gateway.call("PUT", "/tidegate/v1/tables/notes").body("text/csv", large_table());
     upload.await.expect_error(422, SETTING);
 
     // Without the part for one running call, 12 MiB remain, which hold two of the three instances.
@@ -79,6 +86,48 @@ async fn the_plan_of_a_site_file_counts_its_uses_together() {
     // Equal uses share an instance, and a use with new settings takes the place of the old one.
     apply(&[0, 1, 2, 2]).await.expect(200);
     apply(&[7, 1, 2, 2]).await.expect(200);
+}
+
+#[tokio::test]
+async fn the_plan_of_a_site_file_counts_tables_and_uses_together() {
+    let (gateway, _) = start().await;
+    let mut site = json!({"tables": {"notes": {"file": "notes.csv", "contentBase64": STANDARD.encode(large_table())}}});
+    for number in 0..3 {
+        site["subscriptions"][format!("Sub{number}")] = json!({"filters": large_filter(number)});
+    }
+    let errors = gateway.put("/tidegate/v1/site", &site).await.expect(422).json()["errors"].take();
+    assert_eq!((&errors[0]["path"][1], &errors[1]), (&json!("Sub2"), &Value::Null), "{errors}");
+    assert!(errors[0]["message"].as_str().unwrap().contains(SETTING), "{errors}");
+}
+
+#[tokio::test]
+async fn the_plan_of_a_site_file_counts_stateful_uses_without_those_that_it_ends() {
+    let gateway = Gateway::with_config("[plugins]\ninstances = 3\n").await;
+    upload_script(&gateway, "stateful&world=filter", "export default (message, settings, state) => true;")
+        .await
+        .expect(201);
+    // Each subscription has a filter for each of its numbers.
+    let apply = async |query: &str, subscriptions: Value| {
+        let mut site = json!({"subscriptions": {}});
+        for (name, numbers) in subscriptions.as_object().unwrap() {
+            let filter = |number: &Value| json!({"plugin": "stateful", "settings": {"n": number}});
+            let filters: Vec<_> = numbers.as_array().unwrap().iter().map(filter).collect();
+            site["subscriptions"][name] = json!({"filters": filters});
+        }
+        gateway.put(&format!("/tidegate/v1/site{query}"), &site).await
+    };
+    let assert_refused = async |query: &str, subscriptions: Value, name: &str| {
+        let errors = apply(query, subscriptions).await.expect(422).json()["errors"].take();
+        assert_eq!(errors[0]["path"][1], name, "{errors}");
+        assert!(errors[0]["message"].as_str().unwrap().contains("(plugins.instances)"), "{errors}");
+    };
+    assert_refused("", json!({"A": [1, 2], "B": [1], "C": [1]}), "C").await;
+    assert_eq!(gateway.get("/notification2/subscriptions").await.expect(200).json()["subscriptions"], json!([]));
+    apply("", json!({"A": [1, 2], "B": [1]})).await.expect(200);
+    assert_refused("", json!({"A": [1, 2, 3], "B": [1]}), "A").await;
+    apply("", json!({"A": [1, 3], "B": [1]})).await.expect(200);
+    assert_refused("", json!({"A": [1, 3], "C": [1]}), "C").await;
+    apply("?prune=true", json!({"A": [1, 3], "C": [1]})).await.expect(200);
 }
 
 async fn wait_for_problem(gateway: &Gateway, plugin: &str, problem: &str) {

@@ -438,7 +438,9 @@ impl PluginInstance {
         self.plugin_use().usage()
     }
 
-    pub(super) fn keeps_state(&self) -> bool {
+    /// Whether the live instance may keep state, and so counts towards `plugins.instances`.
+    #[must_use]
+    pub fn keeps_state(&self) -> bool {
         self.0.owner.is_some()
     }
 }

@@ -87,6 +87,7 @@ pub use self::model::settable::{CommandAcknowledgement, Confirmation, Settable, 
 pub use self::model::source_key::SourceKey;
 pub use self::recent_logs::{LogEntry, RecentLog};
 pub use self::replay_instances::ReplayInstances;
+pub use self::sandbox::instance_cache::StatefulLoan;
 pub use self::sandbox::limits::PluginLimits;
 pub use self::scripts::module::ScriptModule;
 pub use self::scripts::position::ScriptPosition;

@@ -21,6 +21,7 @@ use super::loading::compiler::{CompilePriority, Compiler};
 use super::loading::loader::{PluginLoader, SCRIPT_RUNNER_NAME, script_runner_source};
 use super::loading::wasm_source::WasmSource;
 use super::sandbox::guest::InstanceProperties;
+use super::sandbox::instance_cache::StatefulLoan;
 use super::sandbox::wasm_engine;
 use super::settings_error::prefix_field_name;
 use super::uses::registry::UseLease;
@@ -287,6 +288,18 @@ impl Plugins {
     #[must_use]
     pub fn memory(&self) -> &MemoryBudget {
         &self.0.pool.services().memory
+    }
+
+    /// How many more uses that [keep state](PluginInstance::keeps_state) `plugins.instances` allows.
+    #[must_use]
+    pub fn free_stateful_instances(&self) -> usize {
+        self.0.pool.stateful_limit().free()
+    }
+
+    /// Allows `count` further such uses, in place of those that the caller is about to delete.
+    #[must_use]
+    pub fn lend_stateful_instances(&self, count: usize) -> StatefulLoan {
+        self.0.pool.stateful_limit().lend(count)
     }
 
     /// Logs a warning if there are more stateful instances than `plugins.instances` allows.

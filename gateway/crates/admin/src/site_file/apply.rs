@@ -44,6 +44,8 @@ struct Plan<'a> {
     steps: Vec<PlannedStep<'a>>,
     route_loss: RouteLoss,
     is_one_commit: bool,
+    /// The stateful uses of the items that the plan updates or deletes.
+    ending_uses: usize,
     size: PlanSize,
     files: Vec<AttachedFile>,
     deletions: ItemNames,
@@ -156,6 +158,7 @@ impl<'a> Plan<'a> {
             planner.state_owners = query.fetch_all(&app.store).await.map_err(ApiError::from)?;
         }
         plan(&mut planner, items, compiled_digests).await?;
+        let ending_uses = planner.stateful_uses.check(app, planner.tenant, &planner.changing_ids, &mut planner.errors);
         described.extend(planner.disabled.iter().map(|item| (item.clone(), false)));
         let is_blocked = planner.is_blocked_by_upload && options.occasion == Occasion::Startup;
         let Planner {
@@ -213,6 +216,7 @@ impl<'a> Plan<'a> {
             steps,
             route_loss,
             is_one_commit,
+            ending_uses,
             size,
             files,
             deletions,
@@ -287,6 +291,7 @@ impl<'a> Plan<'a> {
         let tenant = &caller.principal.tenant;
         let user = &*caller.principal.user;
         self.records.record_disabling(app, &self.described).await?;
+        let _loan = app.plugins.lend_stateful_instances(self.ending_uses);
         for PlannedStep { changes, work, .. } in self.steps {
             fault_points::async_point("site-file-step").await;
             work.await.map_err(|error| explain_failure(error, &changes))?;

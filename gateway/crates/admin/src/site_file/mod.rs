@@ -53,6 +53,7 @@ pub mod schema;
 mod secrets;
 mod settings;
 pub mod source;
+mod stateful_uses;
 mod streams;
 mod subscription_source;
 mod subscriptions;

@@ -27,6 +27,7 @@ use super::document::ItemKind;
 use super::field_errors::{DocumentPath, FieldErrors, Fields};
 use super::occasion::Occasion;
 use super::report::{ChangeAction, ReportedChange, UndescribedItem};
+use super::stateful_uses::StatefulUses;
 use super::table_step::TableStep;
 use crate::AdminState;
 use crate::api::rules::validation::PlannedCommands;
@@ -180,6 +181,7 @@ pub(super) struct Planner<'a> {
     pub(super) warnings: FieldErrors,
     pub(super) commands: PlannedCommands,
     pub(super) plugin_memory: MemoryPlan,
+    pub(super) stateful_uses: StatefulUses,
     /// Each of them either has a step, or is a part of `control` or `table_step`.
     pub(super) changes: Vec<SiteFileChange>,
     pub(super) steps: Vec<PlannedStep<'a>>,
@@ -229,6 +231,7 @@ impl<'a> Planner<'a> {
             warnings: FieldErrors::default(),
             commands: PlannedCommands::default(),
             plugin_memory: MemoryPlan::default(),
+            stateful_uses: StatefulUses::default(),
             changes: Vec::new(),
             steps: Vec::new(),
             control: ControlPlan::default(),

@@ -134,6 +134,9 @@ impl PluginCatalog {
                     planner.is_blocked_by_upload = true;
                     planner.errors.add(&planned.path, refusal.to_string());
                 }
+                if instance.keeps_state() {
+                    planner.stateful_uses.add_new(&planned.path);
+                }
                 planner.commands.add_plugin(world, &instance);
                 return Ok(Some((world, instance)));
             }

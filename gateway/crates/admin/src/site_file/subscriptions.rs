@@ -201,6 +201,9 @@ pub(super) async fn check_plugins(
             let stored = active.and_then(|route| route.extension.plugin_at(PluginPosition { world, at }));
             if let Some(stored) = stored.filter(|stored| catalog.canonical(stored) == planned.canonical()) {
                 planned.named = stored.clone();
+                if let Some(route) = active {
+                    planner.stateful_uses.add_unchanged(route, stored);
+                }
             } else if !(world == World::Transform && is_fragments_marker(planned))
                 && matches!(catalog.check_ref(planner, world, planned, stored).await?, Some((World::Processor, _)))
                 && non_persistent

@@ -59,6 +59,9 @@ pub(super) async fn plan(planner: &mut Planner<'_>, items: Option<Vec<SiteFileIt
         }
         planner.add_to_table_step(change).tables.uploads.push(upload);
     }
+    let replaced = planned_sizes.keys().filter_map(|name| app.tables.loaded().get(tenant, name));
+    let replaced_bytes: usize = replaced.map(|table| table.size()).sum();
+    planner.plugin_memory.add_tables(planned_sizes.values().sum::<usize>().saturating_sub(replaced_bytes));
     let mut prunable = Vec::new();
     for name in undescribed {
         if has_section && planner.prunes(KIND, &name) {

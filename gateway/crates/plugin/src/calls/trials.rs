@@ -115,6 +115,12 @@ impl TrialRunner {
         plan.add(&key.budget, &planned)
     }
 
+    /// See [`PluginInstance::keeps_state`].
+    #[must_use]
+    pub fn keeps_state(&self) -> bool {
+        self.keeps_state
+    }
+
     /// See [`PluginInstance::command_topics`].
     #[must_use]
     pub fn command_topics(&self) -> &[String] {

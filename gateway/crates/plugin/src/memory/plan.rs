@@ -6,7 +6,7 @@ use super::budget::MemoryBudget;
 use super::report::{MemoryOwner, MemoryRefusal};
 use super::reservation::MemoryNeed;
 
-/// The shares that the new uses of a site file will reserve. It holds no memory itself.
+/// What the tables and the new uses of a site file will reserve. The plan holds no memory itself.
 #[derive(Default)]
 pub struct MemoryPlan {
     bytes: usize,
@@ -26,13 +26,16 @@ pub(crate) struct PlannedUse {
 }
 
 impl MemoryPlan {
+    /// Adds the growth of the lookup tables, which the caller has checked.
+    pub fn add_tables(&mut self, bytes: usize) {
+        self.bytes += bytes;
+    }
+
     /// Adds a use, unless it does not fit beside the earlier ones.
     pub(crate) fn add(&mut self, budget: &MemoryBudget, planned: &PlannedUse) -> Result<(), MemoryRefusal> {
         let PlannedUse { owner, need, shared_key, is_replacement } = planned;
         let books = budget.read();
-        let is_shared = |key: u64| {
-            self.shared_keys.contains(&key) || books.instances.get(&key).is_some_and(|entry| entry.share > 0)
-        };
+        let is_shared = |key: u64| self.shared_keys.contains(&key) || books.share_of(key) > 0;
         let mut bytes = if shared_key.is_some_and(is_shared) { 0 } else { need.instance_share() };
         if *is_replacement {
             let is_same_plugin = |other: &MemoryOwner| other.tenant == owner.tenant && other.plugin == owner.plugin;

@@ -38,6 +38,8 @@ const MAX_SPARES: NonZeroUsize = NonZeroUsize::new(8).expect("not zero");
 pub(crate) struct StatefulLimit {
     in_use: AtomicUsize,
     max: usize,
+    /// What all [`StatefulLoan`]s add to `max`.
+    lent: AtomicUsize,
     /// The caches of all threads, one of which may have a given stateful instance.
     caches: Mutex<Vec<Weak<Mutex<CachedInstances>>>>,
 }
@@ -46,13 +48,19 @@ pub(crate) struct StatefulLimit {
 /// the last handle.
 pub(crate) struct StatefulPermit(Arc<StatefulLimit>);
 
+/// Raises the limit on stateful instances until it is dropped, for a change that creates uses before it deletes others.
+pub struct StatefulLoan {
+    limit: Arc<StatefulLimit>,
+    permits: usize,
+}
+
 impl StatefulLimit {
     pub(crate) fn new(max: usize) -> Arc<Self> {
-        Arc::new(Self { in_use: AtomicUsize::new(0), max, caches: Mutex::default() })
+        Arc::new(Self { in_use: AtomicUsize::new(0), max, lent: AtomicUsize::new(0), caches: Mutex::default() })
     }
 
     pub(crate) fn try_acquire(self: &Arc<Self>) -> Option<StatefulPermit> {
-        let increment = |in_use| (in_use < self.max).then_some(in_use + 1);
+        let increment = |in_use| (in_use < self.max_with_loans()).then_some(in_use + 1);
         self.in_use.try_update(Relaxed, Relaxed, increment).ok().map(|_| StatefulPermit(Arc::clone(self)))
     }
 
@@ -64,11 +72,33 @@ impl StatefulLimit {
 
     /// The number of permits in use, if it is above the limit.
     pub(crate) fn count_if_exceeded(&self) -> Option<usize> {
-        Some(self.in_use.load(Relaxed)).filter(|in_use| *in_use > self.max)
+        Some(self.in_use.load(Relaxed)).filter(|in_use| *in_use > self.max_with_loans())
     }
 
     pub(crate) fn max(&self) -> usize {
         self.max
+    }
+
+    fn max_with_loans(&self) -> usize {
+        self.max + self.lent.load(Relaxed)
+    }
+
+    /// The number of permits that are left, without loans.
+    pub(crate) fn free(&self) -> usize {
+        self.max.saturating_sub(self.in_use.load(Relaxed))
+    }
+
+    /// Makes this many more permits available, even if the limit is exceeded already.
+    pub(crate) fn lend(self: &Arc<Self>, permits: usize) -> StatefulLoan {
+        let permits = permits + self.in_use.load(Relaxed).saturating_sub(self.max);
+        self.lent.fetch_add(permits, Relaxed);
+        StatefulLoan { limit: Arc::clone(self), permits }
+    }
+}
+
+impl Drop for StatefulLoan {
+    fn drop(&mut self) {
+        self.limit.lent.fetch_sub(self.permits, Relaxed);
     }
 }
 
