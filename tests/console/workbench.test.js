@@ -257,6 +257,16 @@ test("the workbench", async (t) => {
     assert.deepEqual((await gateway.api("GET", `/notification2/subscriptions/${id}`)).tidegate?.filters ?? [], []);
   });
 
+  await step("a step is tried with its stored secret", async () => {
+    const { id } = await gateway.api("POST", "/notification2/subscriptions", {
+      context: "tenant", subscription: "signed", subscriptionFilter: { apis: ["measurements"], typeFilter: "climate" },
+      tidegate: { filters: [{ plugin: "cloud-filter", settings: { token: "s3cret" } }] },
+    });
+    await visit(page, `#/workbench?subscription=${id}`);
+    await editor.fill("(message, settings) => settings.token !== 's3cret'");
+    await see("Dropped: 1", results);
+  });
+
   await step("a webhook is tried on a pasted uplink, and shows its secret", async () => {
     await visit(page, "#/workbench?webhook");
     await see("No messages yet");

@@ -38,6 +38,26 @@ async fn delete_device(gateway: &Gateway, device: &str) {
 }
 
 #[tokio::test]
+async fn a_plugin_gets_the_address_of_a_deleted_device_for_its_held_messages() {
+    const KNOWN: &str = "export default function filter({ externalId }, { isReady }) {
+      if (!isReady) throw new Error('not yet');
+      return externalId === 'pump-1';
+    }";
+    let gateway = Gateway::shared().await;
+    upload_script(&gateway, "known", KNOWN).await.expect(201);
+    let plugins = |is_ready: bool| json!({"filters": [{"plugin": "known", "settings": {"isReady": is_ready}}]});
+    let (path, mut consumer) = subscribe(&gateway, "Known", plugins(false)).await;
+    let pump = gateway.device("pump").await;
+    let serial = json!({"type": "c8y_Serial", "externalId": "pump-1"});
+    gateway.post(&format!("/identity/globalIds/{pump}/externalIds"), &serial).await.expect(201);
+    gateway.measure(&pump, "t", 1).await;
+    wait_for_held(&gateway, "Known", 1).await;
+    delete_device(&gateway, &pump).await;
+    gateway.put(&path, &subscription_with("Known", plugins(true))).await.expect(200);
+    assert_eq!(consumer.receive().await.json()["source"]["id"], pump);
+}
+
+#[tokio::test]
 async fn a_subscription_forgets_a_deleted_device() {
     let mut gateway = Gateway::start().await;
     upload_processor(&gateway, "ticker", TICKER).await;

@@ -97,6 +97,23 @@ async fn messages_of_a_slow_filter_wait_on_disk_and_outlast_a_kill() {
 }
 
 #[tokio::test]
+async fn waiting_messages_do_not_overtake_those_that_an_earlier_version_has_set_aside() {
+    let mut site = Site::start(&format!("export default function filter() {{ {WORK} throw new Error('no'); }}")).await;
+    upload_script(&site.gateway, "slow", "export default function filter() { return true; }").await.expect(201);
+    let with_version = |version| {
+        subscription("slow", json!({"filters": [{"plugin": "slow", "version": version}], "onFault": "set-aside"}))
+    };
+    let created = site.gateway.subscribe(&with_version(1)).await;
+    let mut consumer = site.gateway.consumer("slow", "reader").await;
+    site.switches.release(STEP);
+    // The first version needs seconds for these.
+    site.post(1..=300).await;
+    let path = format!("/tidegate/v1/subscriptions/{}", created["id"].as_str().unwrap());
+    site.gateway.put(&path, &with_version(2)).await.expect(200);
+    assert_eq!(receive(&mut consumer, 300).await, Vec::from_iter(1..=300));
+}
+
+#[tokio::test]
 async fn a_release_returns_while_a_slow_filter_is_behind() {
     let mut site = Site::start(&slow_filter()).await;
     site.gateway.subscribe(&subscription("slow", json!({"filters": [{"plugin": "slow"}]}))).await;

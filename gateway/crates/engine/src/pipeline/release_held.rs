@@ -218,9 +218,26 @@ fn apply_outcome(released: Result<ReleasedQueues, WriteError>, queues: &mut Acti
 }
 
 impl PipelineState {
+    /// The routes that have held messages in a topic.
+    fn holding_routes(&self, topic: &Topic) -> impl Iterator<Item = Arc<SubscriptionRoute>> {
+        let subscriptions = topic.holding_subscriptions().into_iter();
+        subscriptions.filter_map(|subscription| self.routes.get(&topic.key().tenant, subscription))
+    }
+
     fn has_slow_plugin(&self, topic: &Topic) -> bool {
-        let route = |subscription| self.routes.get(&topic.key().tenant, subscription);
-        topic.holding_subscriptions().into_iter().filter_map(route).any(|route| route.is_slow())
+        self.holding_routes(topic).any(|route| route.is_slow())
+    }
+
+    /// Puts back the messages that earlier plugins have set aside. Otherwise a release that goes on with new plugins would
+    /// overtake them before their retry.
+    fn requeue_due_retries(&self, topic: &Topic, queues: &mut ActiveQueues) {
+        for route in self.holding_routes(topic) {
+            let plugins = route.plugins_fingerprint();
+            if topic.has_retry_for(route.id, plugins) {
+                topic.requeue_set_aside(route.id, Some(plugins));
+                topic.queues_led_by(route.id).into_iter().for_each(|key| queues.add(key, None));
+            }
+        }
     }
 
     /// Pauses the tenant's requests if an evaluated batch adds messages to topics that are far behind.
@@ -282,6 +299,7 @@ impl PipelineState {
     async fn continue_topic(self: &Arc<Self>, key: &Arc<TopicKey>, releases: &mut PendingReleases) -> bool {
         let Some((topic, queues)) = releases.topics.get_mut(key) else { return false };
         let topic = topic.clone();
+        self.requeue_due_retries(&topic, queues);
         let is_slow = self.has_slow_plugin(&topic);
         let size = if is_slow { releases.background.add_topic(key).step_size } else { MAX_BATCH_MESSAGES };
         let selected = self.select_held(&topic, queues, size);

@@ -84,7 +84,12 @@ impl source_access::Host for HostState {
     fn external_id(&mut self, source: String) -> Result<Option<String>> {
         let may_look_up = self.may_look_up_devices()?;
         let directory = self.services.sources.get().filter(|_| may_look_up);
-        Ok(directory.and_then(|directory| directory.external_id(&self.tenant, &source)))
+        // A message can wait for its plugin until after its device has been deleted.
+        Ok(directory.and_then(|directory| {
+            directory
+                .external_id(&self.tenant, &source)
+                .or_else(|| directory.former_external_id(&self.tenant, &source, None))
+        }))
     }
 
     fn name(&mut self, source: String) -> Result<Option<String>> {

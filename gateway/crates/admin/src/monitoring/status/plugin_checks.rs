@@ -48,7 +48,9 @@ pub(super) fn check_plugins(
         let plugin = plugin_use.plugin();
         let name = problem_name(app, plugin_use)?;
         let of_tenant = names.of_tenant(plugin_use.tenant());
-        let description = format!("{name}{of_tenant} {text}; see `tidegate plugin logs {}`", plugin.name);
+        // A slow plugin has logged no failure.
+        let command = if *condition == Condition::Behind { "list".to_owned() } else { format!("logs {}", plugin.name) };
+        let description = format!("{name}{of_tenant} {text}; see `tidegate plugin {command}`");
         Some(StatusProblem::about(Subject::item(ItemKind::Plugin, &name), &of_tenant, *condition, description))
     });
     (summary, problems.collect())
