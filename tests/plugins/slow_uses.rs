@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::processors::wait_for_held;
+use crate::delivery::named_subscriptions::succeed;
 use crate::devices::inputs::upload_script;
 use crate::harness::{Consumer, Gateway, measurement, tenant_subscription, value_of};
 use crate::storage::crash::switches::FaultSwitches;
@@ -111,6 +112,27 @@ async fn waiting_messages_do_not_overtake_those_that_an_earlier_version_has_set_
     let path = format!("/tidegate/v1/subscriptions/{}", created["id"].as_str().unwrap());
     site.gateway.put(&path, &with_version(2)).await.expect(200);
     assert_eq!(receive(&mut consumer, 300).await, Vec::from_iter(1..=300));
+}
+
+#[tokio::test]
+async fn waiting_messages_stay_in_a_full_queue_and_are_a_loss_if_their_subscription_is_deleted() {
+    let mut site = Site::start(&slow_filter()).await;
+    succeed(&site.gateway, "subscription create slow --filter slow");
+    site.gateway.put("/tidegate/v1/topics/persistent/slow", &json!({"quotaBytes": 1024})).await.expect(200);
+    let _consumer = site.gateway.consumer("slow", "reader").await;
+    site.post(1..=READINGS).await;
+    site.switches.reached(STEP).await;
+    site.switches.wait_for_full_run("held-scan").await;
+    let held = site.gateway.get("/tidegate/v1/subscriptions/slow/held").await.expect(200).json();
+    let topic = site.gateway.get("/tidegate/v1/topics/persistent/slow").await.expect(200).json();
+    let waiting = held["messages"].as_array().unwrap().len();
+    assert_eq!(topic["figures"]["heldMessages"], waiting, "none waits in history");
+
+    let id = site.gateway.get("/tidegate/v1/subscriptions/slow").await.expect(200).json()["id"].take();
+    site.gateway.delete(&format!("/notification2/subscriptions/{}", id.as_str().unwrap())).await.expect(204);
+    let problem = site.gateway.wait_for_status("losses", "lost").await;
+    assert!(problem.contains(&format!("{waiting} messages")) && problem.contains("was deleted"), "{problem}");
+    site.switches.release(STEP);
 }
 
 #[tokio::test]

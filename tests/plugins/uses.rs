@@ -156,3 +156,18 @@ async fn a_non_persistent_queue_keeps_good_messages_while_its_plugin_is_suspende
     assert_receives(&mut consumer, [1, 2]).await;
     assert!(gateway.metric("tidegate_plugin_faults_total").await > 8.0, "the plugin was never suspended");
 }
+
+#[tokio::test]
+async fn an_error_about_the_settings_does_not_quote_their_secret() {
+    const ECHO: &str =
+        "export function configure(settings) { if (settings.isBad) throw new Error(JSON.stringify(settings)); }
+    export default function filter() { return true; }";
+    let gateway = Gateway::shared().await;
+    upload_script(&gateway, "echo", ECHO).await.expect(201);
+    let mut subscription = measurement_subscription("Echo", &gateway.device("pump").await);
+    subscription["tidegate"] = json!({"filters": [{"plugin": "echo", "settings": {"token": "open-sesame"}}]});
+    let path = format!("/tidegate/v1/subscriptions/{}", gateway.subscribe(&subscription).await["id"].as_str().unwrap());
+    subscription["tidegate"]["filters"][0]["settings"] = json!({"token": "***", "isBad": true});
+    let error = gateway.put(&path, &subscription).await.expect_error(422, "isBad");
+    assert!(!error.contains("open-sesame"), "{error}");
+}

@@ -18,7 +18,7 @@ use tidegate_base::telemetry::{CORRUPT_REASON, messages_dropped};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::backlog::{BodyCache, ExcessHeld, HeldGap, HeldRelease, Topic, TopicRegistry};
+use super::backlog::{BodyCache, ExcessHeld, HeldGap, HeldRelease, HoldingSubscription, Topic, TopicRegistry};
 use super::losses::LossReason;
 use super::pipeline::Pipeline;
 use super::routing_table::RoutingTable;
@@ -57,6 +57,7 @@ impl HeldRetrier {
         let mut retry_tasks = HashMap::new();
         while stop.run_until_cancelled(tokio::time::sleep(SCAN_INTERVAL)).await.is_some() {
             self.scan(&mut retry_tasks).await;
+            fault_points::async_point("held-scan").await;
         }
     }
 
@@ -85,8 +86,12 @@ impl HeldRetrier {
                 self.topics.record_queue_loss(topic.key(), LossReason::Unreadable, count);
             }
             // The writer has logged any error. The next scan tries again.
-            let _ = drop_held(&self.writer, &topic, &deleted, "subscription_deleted").await;
-            let _ = self.remove_excess(&topic).await;
+            let _ = self.drop_deleted(&topic, &deleted).await;
+            let has_failure = |holder: &HoldingSubscription| {
+                topic.has_set_aside(holder.subscription)
+                    || self.routes.get(tenant, holder.subscription).is_some_and(|route| route.has_failed())
+            };
+            let _ = self.remove_excess(&topic, existing.iter().any(has_failure)).await;
         }
         // Abort the other tasks, so that a subscription's backoff starts over if it fails again.
         retry_tasks.retain(|subscription, _| queue_leaders.contains_key(subscription));
@@ -98,11 +103,27 @@ impl HeldRetrier {
         }
     }
 
+    /// Drops the held messages of deleted subscriptions. Those that only waited for a plugin are a loss.
+    async fn drop_deleted(&self, topic: &Arc<Topic>, subscriptions: &[u64]) -> Result<(), WriteError> {
+        if subscriptions.is_empty() {
+            return Ok(());
+        }
+        let oldest = subscriptions.iter().flat_map(|id| topic.oldest_held_by_subscription(*id, 1, usize::MAX));
+        let oldest = self.bodies.read_held(&Vec::from_iter(oldest)).await.map_err(|_| WriteError::Failed)?;
+        let metadata = oldest.into_iter().filter_map(|(.., metadata)| metadata);
+        let waiting = Vec::from_iter(metadata.filter(|held| held.error.is_none()).map(|held| held.subscription));
+        let lost = drop_held(&self.writer, topic, &waiting, "subscription_deleted").await?;
+        if lost > 0 && topic.active_consumer_count() > 0 {
+            self.topics.record_queue_loss(topic.key(), LossReason::SubscriptionDeleted, lost);
+        }
+        drop_held(&self.writer, topic, subscriptions, "subscription_deleted").await.map(drop)
+    }
+
     /// Moves the held messages that a topic has too many of into history, or else drops them.
-    async fn remove_excess(&self, topic: &Arc<Topic>) -> Result<(), WriteError> {
+    async fn remove_excess(&self, topic: &Arc<Topic>, has_failure: bool) -> Result<(), WriteError> {
         // With an end, so that a flood of one topic does not stop the retries of the others.
         for _ in 0..MAX_EXCESS_BATCHES {
-            match topic.excess_held() {
+            match topic.excess_held(has_failure) {
                 None => break,
                 Some(ExcessHeld::Refillable { subscription, ids }) => {
                     let read = self.bodies.read_held(&ids).await.map_err(|_| WriteError::Failed)?;

@@ -124,6 +124,13 @@ impl SubscriptionRoute {
         self.filters.iter().chain(&self.transforms).chain(canary).map(PluginInstance::plugin_use)
     }
 
+    /// Whether one of the filters, transforms and processors is unavailable, or [has failed](PluginUse::has_failed).
+    #[must_use]
+    pub fn has_failed(&self) -> bool {
+        self.filters.iter().chain(&self.transforms).any(PluginInstance::is_unavailable)
+            || self.evaluating_uses().any(|plugin_use| plugin_use.has_failed())
+    }
+
     /// Whether one of these uses [is slow](PluginUse::is_slow).
     #[must_use]
     pub fn is_slow(&self) -> bool {

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tidegate_base::message::{Message, Tenant};
+use tidegate_base::secret::settings::mask_quotes;
 use tokio::sync::OnceCell;
 
 use super::calls::filter_transform::{FilterCall, TransformCall};
@@ -641,7 +642,10 @@ impl PluginsInner {
 /// Converts a fault during configuration to an error for the caller.
 pub(super) fn configure_error(plugin: &Plugin, settings: &str, fault: PluginFault) -> PluginError {
     match fault {
-        PluginFault::Refused(text) => PluginError::Settings(prefix_field_name(settings, text)),
+        PluginFault::Refused(text) => {
+            // The settings can have stored secrets that the user has not sent, and may not see.
+            PluginError::Settings(prefix_field_name(settings, mask_quotes(&text, settings).into()))
+        }
         fault => PluginError::Fault { plugin: plugin.id().clone(), fault },
     }
 }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::time::Instant;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -69,16 +68,11 @@ pub(crate) fn problem_name(app: &AdminState, plugin_use: &PluginUse) -> Option<S
     Some(format!("{} in {}", plugin_use.plugin(), describe(app, plugin_use)?))
 }
 
-/// Whether a use is in quarantine, or has had a fault recently.
-pub(crate) fn has_failed(plugin_use: &PluginUse) -> bool {
-    plugin_use.quarantine().is_some() || plugin_use.recent_faults(Instant::now()).is_some()
-}
-
 /// Whether the held messages of a topic, which are given by subscription, wait for a slow plugin and not for one that
 /// has failed.
 pub(crate) fn waits_for_slow_plugin(app: &AdminState, tenant: &Tenant, held: &BTreeMap<u64, HeldStatistics>) -> bool {
     let routes = Vec::from_iter(held.keys().filter_map(|subscription| app.routes.get(tenant, *subscription)));
     routes.iter().any(|route| route.is_slow())
         && held.values().all(|held| held.set_aside == 0)
-        && !routes.iter().flat_map(|route| route.evaluating_uses()).any(|plugin_use| has_failed(plugin_use))
+        && !routes.iter().any(|route| route.has_failed())
 }

@@ -17,7 +17,7 @@ use super::state::Trial;
 use crate::AdminState;
 use crate::api::topics::monitored_statistics;
 use crate::monitoring::endpoint_health::EndpointHealth;
-use crate::monitoring::plugin_uses::{has_failed, problem_name};
+use crate::monitoring::plugin_uses::problem_name;
 use crate::monitoring::status::{ProblemViewer, problem_sentence, tenant_problems};
 use crate::site_file::ItemKind;
 use crate::site_file::revision_steps::{ItemName, ItemNames};
@@ -112,7 +112,7 @@ fn check_status(app: &AdminState) -> Failures {
     let topics = monitored_statistics(app, Some(&tenant));
     let endpoints = EndpointHealth::collect(app, &topics);
     let mut failed_uses = app.plugins.uses(Some(&tenant));
-    failed_uses.retain(|plugin_use| has_failed(plugin_use));
+    failed_uses.retain(|plugin_use| plugin_use.has_failed());
     let mut failures = Failures::new();
     for problem in tenant_problems(app, &tenant, ProblemViewer::Administrator, None, &topics, &endpoints) {
         let Subject::Item(kind, name) = &problem.subject else { continue };

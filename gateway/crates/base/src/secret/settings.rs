@@ -73,6 +73,15 @@ pub fn mask(settings: &str) -> String {
     replace_texts(settings, |setting| setting.has_secret().then(|| setting.masked().into_owned()))
 }
 
+/// Replaces the secrets of `settings` with `***` wherever `text` quotes them.
+pub fn mask_quotes(text: &str, settings: &str) -> String {
+    // A shorter string would also match parts of ordinary words.
+    const MIN_BYTES: usize = 4;
+    let secrets =
+        texts(settings).into_iter().filter(|setting| setting.has_secret() && setting.value.len() >= MIN_BYTES);
+    secrets.fold(text.to_owned(), |text, secret| text.replace(&*secret.value, &secret.masked()))
+}
+
 /// Whether the name of a setting, or that of an object around it, makes `value` a secret.
 pub fn has_secret_name(path: &[String], value: &str) -> bool {
     let header = match path {

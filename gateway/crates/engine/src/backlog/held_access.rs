@@ -74,6 +74,10 @@ impl Topic {
         self.log().held.set_status(id, HeldStatus::SetAside(set_aside));
     }
 
+    pub(crate) fn has_set_aside(&self, subscription: u64) -> bool {
+        self.log().held.set_aside_count(subscription, None) > 0
+    }
+
     /// Whether the subscription has messages that other plugins than these have set aside.
     pub(crate) fn has_retry_for(&self, subscription: u64, plugins: u32) -> bool {
         self.log().held.set_aside_count(subscription, Some(plugins)) > 0

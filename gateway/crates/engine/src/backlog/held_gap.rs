@@ -29,6 +29,8 @@ const MAX_IN_HISTORY: u64 = 10_000_000;
 /// Limits on the messages of one row. It also has at most a quarter of the topic's quota, so that it can return.
 const MAX_ROW_MESSAGES: usize = 1000;
 const MAX_ROW_BYTES: u64 = 4 << 20;
+/// Limit on the messages that wait for a plugin in a full topic. Trimming tolerates twice as much beyond the quota.
+const MAX_WAITING_BYTES: u64 = 8 << 20;
 
 /// A row of `held_gap`.
 pub struct HeldGap {
@@ -52,14 +54,15 @@ pub(crate) enum ExcessHeld {
 }
 
 impl Topic {
-    /// The next held messages that have to leave the topic.
-    pub(crate) fn excess_held(&self) -> Option<ExcessHeld> {
+    /// The next held messages that have to leave the topic. Without `has_failure`, they only wait for a plugin.
+    pub(crate) fn excess_held(&self, has_failure: bool) -> Option<ExcessHeld> {
         let log = self.log();
         let is_too_many = log.policy.origin == QueueOrigin::Tidegate && log.held.count() > MAX_HELD;
-        // A few messages are often held only for a moment, and would return late.
+        // Messages that leave return late, and change no state. So those that will be released soon stay if they can.
+        let tolerated = if has_failure { (log.quota_bytes() / 16).min(MAX_ROW_BYTES) } else { MAX_WAITING_BYTES };
         let is_too_large = log.policy.on_full == OnFull::Refill
             && log.bytes > log.quota_bytes()
-            && log.held.refillable_bytes() > (log.quota_bytes() / 16).min(MAX_ROW_BYTES);
+            && log.held.refillable_bytes() > tolerated;
         if !is_too_many && !is_too_large {
             return None;
         }

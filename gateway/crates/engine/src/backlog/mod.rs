@@ -92,6 +92,7 @@ pub(crate) use gap_messages::{gap_id, is_gap};
 pub(crate) use held_gap::ExcessHeld;
 pub use held_gap::HeldGap;
 pub use held_messages::HeldStatistics;
+pub(crate) use held_messages::HoldingSubscription;
 pub(crate) use held_messages::{HeldQueueKey, SlotStatus};
 pub(crate) use held_metadata::{HeldMetadata, HeldResult, SetAside};
 pub(crate) use history_gap::request_refused_statement;

@@ -119,6 +119,8 @@ pub enum LossReason {
     Superseded,
     /// A plugin failed on them, and they were not kept.
     PluginFault,
+    /// They were still waiting for a plugin when their subscription was deleted.
+    SubscriptionDeleted,
     /// An output's format could not use what a transform had returned.
     Skipped,
     /// They exceeded a limit on the size of a message.
@@ -165,6 +167,7 @@ impl LossReason {
             Self::NotInHistory => "history no longer had them for a refill, or the subscription was changed or deleted",
             Self::Superseded => "the queue was full, and the output got the present state instead",
             Self::PluginFault => "a plugin failed, and such messages are dropped",
+            Self::SubscriptionDeleted => "their subscription was deleted while they waited for its plugin",
             Self::Skipped => "the output's format could not use the result of a transform",
             Self::TooLarge => "a limit on the size of a message was exceeded",
             Self::Refused => "the receiver refused the data",

@@ -175,6 +175,9 @@ impl PipelineState {
             };
             let Some(route) = self.routes.get(tenant, metadata.subscription) else {
                 messages_dropped("subscription_deleted").increment(consumers);
+                if metadata.error.is_none() && consumers > 0 {
+                    self.topics.record_queue_loss(topic.key(), LossReason::SubscriptionDeleted, 1);
+                }
                 continue;
             };
             let Some(&SelectedMessage { queue, ref discards, .. }) = unloaded.remove(&id) else { continue };

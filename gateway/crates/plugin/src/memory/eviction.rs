@@ -32,6 +32,8 @@ pub(crate) struct IdleInstance {
     /// Whether it is a spare, or its use has been deleted.
     pub(crate) is_abandoned: bool,
     pub(crate) idle_time: Duration,
+    /// The time since it was started.
+    pub(crate) age: Duration,
 }
 
 /// Later variants are dropped first.
@@ -49,7 +51,8 @@ pub(crate) enum EvictionClass {
 pub(crate) struct EvictionRank {
     pub(crate) class: EvictionClass,
     pub(crate) bytes: usize,
-    idle_time: Reverse<Duration>,
+    /// The idle time or, for a pinned instance, its age. So newcomers do not cost an older use its state.
+    time: Reverse<Duration>,
 }
 
 impl EvictionRank {
@@ -57,7 +60,7 @@ impl EvictionRank {
 
     /// The lowest rank of an instance with this class and size.
     pub(crate) const fn lowest_of(class: EvictionClass, bytes: usize) -> Self {
-        Self { class, bytes, idle_time: Reverse(Duration::MAX) }
+        Self { class, bytes, time: Reverse(Duration::MAX) }
     }
 }
 
@@ -76,7 +79,8 @@ impl IdleInstance {
             (Lack::Instances, false) => (EvictionClass::Busy, excess),
             _ => return None,
         };
-        Some(EvictionRank { class, bytes, idle_time: Reverse(self.idle_time) })
+        let time = if class == EvictionClass::Pinned { self.age } else { self.idle_time };
+        Some(EvictionRank { class, bytes, time: Reverse(time) })
     }
 }
 
@@ -87,4 +91,21 @@ pub(crate) trait IdleInstances: Send + Sync {
 
     /// Drops the instance with the highest rank, unless that has fallen below `min_rank` in the meantime.
     fn evict(&self, lack: Lack, min_rank: EvictionRank);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_equal_instances_with_state_the_youngest_is_dropped() {
+        let rank = |idle_seconds, age_seconds| {
+            let idle_time = Duration::from_secs(idle_seconds);
+            let age = Duration::from_secs(age_seconds);
+            let instance =
+                IdleInstance { bytes: 500_000, share: 0, is_pinned: true, is_abandoned: false, idle_time, age };
+            instance.rank(Lack::PinnedExcess)
+        };
+        assert!(rank(5, 10) > rank(0, 1_000));
+    }
 }

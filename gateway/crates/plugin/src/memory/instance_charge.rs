@@ -26,6 +26,7 @@ pub(crate) struct InstanceCharge {
     /// See `Books::instances`.
     key: u64,
     share: usize,
+    started: Instant,
     /// What the ledger counts.
     bytes: usize,
     /// What the instance has taken from the overdraft during the current call, if it has the overdraft.
@@ -47,6 +48,7 @@ impl InstanceCharge {
             budget: budget.clone(),
             key,
             share,
+            started: Instant::now(),
             bytes: 0,
             overdraft: None,
             pinned_bytes: 0,
@@ -161,7 +163,14 @@ impl InstanceCharge {
 
     pub(crate) fn as_idle(&self, idle_time: Duration, is_abandoned: bool) -> IdleInstance {
         let is_pinned = self.pinned_bytes > 0;
-        IdleInstance { bytes: self.bytes, share: self.share, is_pinned, is_abandoned, idle_time }
+        IdleInstance {
+            bytes: self.bytes,
+            share: self.share,
+            is_pinned,
+            is_abandoned,
+            idle_time,
+            age: self.started.elapsed(),
+        }
     }
 
     /// Reports the instance's use if dropping the instance harms it.

@@ -204,6 +204,12 @@ impl PluginUse {
         self.pace.is_slow()
     }
 
+    /// Whether the use is in quarantine, or has had a fault recently.
+    #[must_use]
+    pub fn has_failed(&self) -> bool {
+        self.is_quarantined() || self.recent_faults(Instant::now()).is_some()
+    }
+
     /// Why and since when the use is in quarantine, if it is.
     #[must_use]
     pub fn quarantine(&self) -> Option<QuarantineEntry> {
