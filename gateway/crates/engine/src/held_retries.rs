@@ -18,7 +18,9 @@ use tidegate_base::telemetry::{CORRUPT_REASON, messages_dropped};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::backlog::{BodyCache, ExcessHeld, HeldGap, HeldRelease, HoldingSubscription, Topic, TopicRegistry};
+use super::backlog::{
+    BodyCache, ExcessHeld, HeldGap, HeldMetadata, HeldRelease, HoldingSubscription, Topic, TopicRegistry,
+};
 use super::losses::LossReason;
 use super::pipeline::Pipeline;
 use super::routing_table::RoutingTable;
@@ -111,7 +113,7 @@ impl HeldRetrier {
         let oldest = subscriptions.iter().flat_map(|id| topic.oldest_held_by_subscription(*id, 1, usize::MAX));
         let oldest = self.bodies.read_held(&Vec::from_iter(oldest)).await.map_err(|_| WriteError::Failed)?;
         let metadata = oldest.into_iter().filter_map(|(.., metadata)| metadata);
-        let waiting = Vec::from_iter(metadata.filter(|held| held.error.is_none()).map(|held| held.subscription));
+        let waiting = Vec::from_iter(metadata.filter(HeldMetadata::only_waits).map(|held| held.subscription));
         let lost = drop_held(&self.writer, topic, &waiting, "subscription_deleted").await?;
         if lost > 0 && topic.active_consumer_count() > 0 {
             self.topics.record_queue_loss(topic.key(), LossReason::SubscriptionDeleted, lost);

@@ -91,6 +91,12 @@ impl HoldState {
 }
 
 impl HeldMetadata {
+    /// Whether no plugin is known to have failed on the message. Version 0.5.0 held messages only after a failure, and
+    /// stored no error.
+    pub(crate) fn only_waits(&self) -> bool {
+        self.error.is_none() && self.arrived_ms.is_some()
+    }
+
     pub(super) fn state(&self) -> HoldState {
         let is_refillable = self.processors == 0 && self.record.is_some_and(|record| record.id != RecordRef::TIMER_ID);
         HoldState { is_refillable, ..HoldState::new(self.subscription, self.api.as_str(), self.set_aside) }

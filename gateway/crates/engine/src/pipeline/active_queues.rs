@@ -21,8 +21,8 @@ type Position = (bool, u64, HeldQueueKey);
 
 struct ActiveQueue {
     callers: Vec<ReleaseCaller>,
-    /// Set until the message that has blocked the queue is gone. Until then, no plugin sees the later ones.
-    is_blocked: bool,
+    /// See [`SelectedMessage::may_be_blocked`].
+    may_be_blocked: bool,
     /// The id in its [`Position`].
     min_id: u64,
 }
@@ -40,6 +40,8 @@ pub(super) struct ReleaseCaller {
 pub(super) struct SelectedMessage {
     pub(super) id: u64,
     pub(super) queue: HeldQueueKey,
+    /// Set until a message has left the queue. If the first one has failed before, no plugin may see the later ones yet.
+    pub(super) may_be_blocked: bool,
     /// The subscriptions whose messages are deleted if they fail again.
     pub(super) discards: Vec<u64>,
 }
@@ -50,7 +52,7 @@ impl ActiveQueues {
         let queue = match self.queues.entry(key) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
-                entry.insert(ActiveQueue { callers: Vec::new(), is_blocked: caller.is_some(), min_id: 0 })
+                entry.insert(ActiveQueue { callers: Vec::new(), may_be_blocked: caller.is_some(), min_id: 0 })
             }
         };
         queue.callers.retain(|caller| !caller.progress.is_closed() || caller.discards.is_some());
@@ -78,7 +80,7 @@ impl ActiveQueues {
     /// Records that a message has left a queue, and returns the callers that wait for the queue.
     pub(super) fn unblock(&mut self, key: HeldQueueKey) -> &[ReleaseCaller] {
         let Some(queue) = self.queues.get_mut(&key) else { return &[] };
-        queue.is_blocked = false;
+        queue.may_be_blocked = false;
         &queue.callers
     }
 
@@ -107,10 +109,9 @@ impl ActiveQueues {
                 }
                 let queue = &self.queues[&key];
                 let discards = queue.callers.iter().filter_map(|caller| caller.discards).collect();
-                selected.push(SelectedMessage { id, queue: key, discards });
+                selected.push(SelectedMessage { id, queue: key, may_be_blocked: queue.may_be_blocked, discards });
                 first_ids.entry(key).or_insert(id);
-                let rest = (!queue.is_blocked).then_some(id + 1);
-                self.move_to(key, rest);
+                self.move_to(key, Some(id + 1));
             } else if next.is_some() || first_ids.contains_key(&key) {
                 self.move_to(key, next.map(|(id, _)| id));
             } else {
@@ -185,14 +186,16 @@ mod tests {
     }
 
     #[test]
-    fn only_the_head_of_a_blocked_queue_is_selected() {
+    fn queue_that_a_caller_asks_for_may_be_blocked_until_a_message_leaves() {
         let key = HeldQueueKey::of_slot(7);
         let (held, mut queues) = Held::new([key, key, HeldQueueKey::of_slot(8)]);
         queues.remove(key);
         queues.add(key, Some(ReleaseCaller { progress: mpsc::unbounded_channel().0, discards: None }));
-        assert_eq!(held.ids(&mut queues, 9, 1000), [1, 3]);
+        let may_be_blocked =
+            |queues: &mut ActiveQueues| Vec::from_iter(held.select(queues, 9, 1000).iter().map(|it| it.may_be_blocked));
+        assert_eq!(may_be_blocked(&mut queues), [true, true, false]);
         assert_eq!(queues.unblock(key).len(), 1);
-        assert_eq!(held.ids(&mut queues, 9, 1000), [1, 2, 3]);
+        assert_eq!(may_be_blocked(&mut queues), [false; 3]);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Evaluates the oldest held messages of some queues, and commits the outcome.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use tidegate_base::notification_frame::encode_message;
@@ -161,6 +161,7 @@ impl PipelineState {
     ) -> Result<(Vec<LoadedMessage>, Evaluation), StoreError> {
         let ids: Vec<u64> = selected.iter().map(|message| message.id).collect();
         let mut unloaded: HashMap<u64, &SelectedMessage> = ids.iter().copied().zip(selected).collect();
+        let mut blocked = HashSet::new();
         let mut loaded = Vec::with_capacity(ids.len());
         let mut routed = Vec::with_capacity(ids.len());
         let consumers = topic.active_consumer_count() as u64;
@@ -175,12 +176,21 @@ impl PipelineState {
             };
             let Some(route) = self.routes.get(tenant, metadata.subscription) else {
                 messages_dropped("subscription_deleted").increment(consumers);
-                if metadata.error.is_none() && consumers > 0 {
+                if metadata.only_waits() && consumers > 0 {
                     self.topics.record_queue_loss(topic.key(), LossReason::SubscriptionDeleted, 1);
                 }
                 continue;
             };
-            let Some(&SelectedMessage { queue, ref discards, .. }) = unloaded.remove(&id) else { continue };
+            let Some(&SelectedMessage { queue, may_be_blocked, ref discards, .. }) = unloaded.remove(&id) else {
+                continue;
+            };
+            if blocked.contains(&queue) {
+                continue;
+            }
+            // Messages that only wait keep their order across queues, because their plugins may share keys.
+            if may_be_blocked && !metadata.only_waits() {
+                blocked.insert(queue);
+            }
             routed.push(RoutedMessage {
                 step: usize::from(metadata.step),
                 first_transform: route.step_after_processors(metadata.processors.into()),
