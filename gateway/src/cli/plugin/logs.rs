@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::Value;
-use tidegate_admin::api::plugins::logs::{LogOrigin, PluginLog, PluginLogLine};
+use tidegate_admin::api::plugins::logs::{PluginLog, PluginLogLine};
 use tokio::time::sleep;
 
 use super::arguments::plugin_path;
@@ -88,15 +88,7 @@ fn format_line(line: &PluginLogLine) -> Vec<String> {
     let PluginLogLine { time, level, version, used_by, device, text, stack, .. } = line;
     let version = version.map_or_else(|| "built-in".to_owned(), |version| format!("v{version}"));
     let device = device.as_ref().map(|device| format!(", {device}")).unwrap_or_default();
-    let mut lines = vec![format!("{time} {level:<5} {version} {}{device}: {text}", origin_text(used_by))];
+    let mut lines = vec![format!("{time} {level:<5} {version} {used_by}{device}: {text}")];
     lines.extend(stack.as_deref().unwrap_or_default().lines().map(|frame| format!("    {frame}")));
     lines
-}
-
-fn origin_text(LogOrigin { kind, id, name }: &LogOrigin) -> String {
-    match (id, name) {
-        (Some(id), Some(name)) => format!("{kind} {id} ({name})"),
-        (Some(label), None) | (None, Some(label)) => format!("{kind} {label}"),
-        (None, None) => kind.clone(),
-    }
 }

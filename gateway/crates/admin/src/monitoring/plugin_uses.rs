@@ -21,9 +21,16 @@ pub struct UsingItem {
     /// The id of a subscription.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// The name. For a subscription, that of its queue. A subscription of NGSI-LD has none.
+    /// The name. For a subscription, that of its queue. Absent for a subscription of NGSI-LD, and for an item that no
+    /// longer exists.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
+}
+
+impl UsingItem {
+    pub(crate) fn new(kind: &str, id: Option<String>, name: Option<String>) -> Self {
+        Self { kind: kind.to_owned(), id, name }
+    }
 }
 
 impl fmt::Display for UsingItem {
@@ -39,26 +46,25 @@ impl fmt::Display for UsingItem {
 /// `None` if the item is still being created, or has just been deleted.
 pub(crate) fn describe(app: &AdminState, plugin_use: &PluginUse) -> Option<UsingItem> {
     let tenant = plugin_use.tenant();
-    let item = |kind: &str, id, name| UsingItem { kind: kind.to_owned(), id, name };
     match plugin_use.item() {
         UseItem::Subscription(id) | UseItem::AuditOutput(id) => {
             let route = app.routes.get(tenant, *id)?;
             Some(match route.topic.owning_output() {
-                Some(output) => item("output", None, Some(output.to_owned())),
-                None => item("subscription", Some(id.to_string()), Some(route.topic.name.to_string())),
+                Some(output) => UsingItem::new("output", None, Some(output.to_owned())),
+                None => UsingItem::new("subscription", Some(id.to_string()), Some(route.topic.name.to_string())),
             })
         }
         UseItem::NgsiSubscription(id) => {
             let route = app.routes.get(tenant, *id)?;
             let subscriptions = app.ngsi.subscriptions.list(tenant);
             let subscription = subscriptions.iter().find(|subscription| subscription.topic == route.topic)?;
-            Some(item("subscription", Some(subscription.id.to_string()), None))
+            Some(UsingItem::new("subscription", Some(subscription.id.to_string()), None))
         }
         UseItem::Input(id) => {
             let input = app.inputs.list(Some(tenant)).into_iter().find(|input| input.queue.id == *id)?;
-            Some(item("input", None, Some(input.queue.name.to_string())))
+            Some(UsingItem::new("input", None, Some(input.queue.name.to_string())))
         }
-        UseItem::Rule(name) => Some(item("rule", None, Some(name.to_string()))),
+        UseItem::Rule(name) => Some(UsingItem::new("rule", None, Some(name.to_string()))),
         UseItem::Trial => None,
     }
 }

@@ -24,6 +24,7 @@ use tidegate_server::http::routes::HttpRoute;
 
 use super::TAG;
 use super::handlers::{READERS, plugin_name};
+use crate::monitoring::plugin_uses::UsingItem;
 use crate::{AdminRoute, AdminState, AdminStateExtractor};
 
 /// The recent lines of all versions of a plugin.
@@ -57,7 +58,7 @@ pub struct PluginLogLine {
     #[schemars(range(min = 1))]
     pub version: Option<u32>,
     /// What the plugin was called for.
-    pub used_by: LogOrigin,
+    pub used_by: UsingItem,
     /// The device's external id, or else the id of the source. For an input, the source key. Absent if the call was
     /// for several sources or for none.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -67,27 +68,6 @@ pub struct PluginLogLine {
     /// The call stack of a fault.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stack: Option<String>,
-}
-
-/// The subscription, output, input or rule that a line belongs to.
-#[derive(Clone, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
-pub struct LogOrigin {
-    /// The kind of item.
-    #[schemars(extend("enum" = ["subscription", "output", "input", "rule"]))]
-    pub kind: String,
-    /// The id of a subscription.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub id: Option<String>,
-    /// The name. For a subscription, that of its queue. Absent if the item does not exist.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub name: Option<String>,
-}
-
-impl LogOrigin {
-    fn new(kind: &str, id: Option<String>, name: Option<String>) -> Self {
-        Self { kind: kind.to_owned(), id, name }
-    }
 }
 
 pub(crate) fn routes() -> Vec<AdminRoute> {
@@ -126,7 +106,7 @@ async fn get(
 
 fn render(app: &AdminState, viewer: &Principal, recent: RecentLog) -> PluginLog {
     let mut log = PluginLog { lines: Vec::new(), dropped: recent.dropped, hidden: 0, last: recent.last_number };
-    let mut origins: HashMap<(World, u64), Option<LogOrigin>> = HashMap::new();
+    let mut origins: HashMap<(World, u64), Option<UsingItem>> = HashMap::new();
     for LogEntry { number, time_ms, plugin, world, user, source, line, stack } in recent.entries {
         let source = source.map(|source| source.to_string());
         let origin = origins.entry((world, user)).or_insert_with(|| visible_origin(app, viewer, world, user));
@@ -158,29 +138,29 @@ fn render(app: &AdminState, viewer: &Principal, recent: RecentLog) -> PluginLog 
 }
 
 /// Names the item with this id, or returns `None` if the viewer may not read its data.
-fn visible_origin(app: &AdminState, viewer: &Principal, world: World, id: u64) -> Option<LogOrigin> {
+fn visible_origin(app: &AdminState, viewer: &Principal, world: World, id: u64) -> Option<UsingItem> {
     match world {
-        World::Rule => DataOwner::Rule.may_read(app, viewer).then(|| LogOrigin::new("rule", None, None)),
+        World::Rule => DataOwner::Rule.may_read(app, viewer).then(|| UsingItem::new("rule", None, None)),
         World::Decoder | World::Driver => DataOwner::Input.may_read(app, viewer).then(|| {
             let input = app.inputs.list(Some(&viewer.tenant)).into_iter().find(|input| input.queue.id == id);
-            LogOrigin::new("input", None, input.map(|input| input.queue.name.to_string()))
+            UsingItem::new("input", None, input.map(|input| input.queue.name.to_string()))
         }),
         World::Filter | World::Transform | World::Processor | World::Metadata => visible_subscription(app, viewer, id),
     }
 }
 
-fn visible_subscription(app: &AdminState, viewer: &Principal, id: u64) -> Option<LogOrigin> {
+fn visible_subscription(app: &AdminState, viewer: &Principal, id: u64) -> Option<UsingItem> {
     DataOwner::Subscription(id).check_read(app, viewer).ok()?;
     let Some(route) = app.routes.get(&viewer.tenant, id) else {
-        return Some(LogOrigin::new("subscription", Some(id.to_string()), None));
+        return Some(UsingItem::new("subscription", Some(id.to_string()), None));
     };
     if let Some(output) = route.topic.owning_output() {
-        return Some(LogOrigin::new("output", None, Some(output.to_owned())));
+        return Some(UsingItem::new("output", None, Some(output.to_owned())));
     }
     if route.topic.is_subscription_owned() {
         let subscriptions = app.ngsi.subscriptions.list(&viewer.tenant);
         let subscription = subscriptions.iter().find(|subscription| subscription.topic == route.topic);
-        return Some(LogOrigin::new("subscription", subscription.map(|found| found.id.to_string()), None));
+        return Some(UsingItem::new("subscription", subscription.map(|found| found.id.to_string()), None));
     }
-    Some(LogOrigin::new("subscription", Some(id.to_string()), Some(route.topic.name.to_string())))
+    Some(UsingItem::new("subscription", Some(id.to_string()), Some(route.topic.name.to_string())))
 }
