@@ -443,6 +443,14 @@ impl PluginInstance {
     pub fn keeps_state(&self) -> bool {
         self.0.owner.is_some()
     }
+
+    /// Whether the live instance moves with its use to another thread, because a new one would have lost its state or a
+    /// script's global variables. A decoder has a copy on each thread instead.
+    pub(super) fn follows_its_use(&self) -> bool {
+        let plugin = self.plugin();
+        let has_variables = plugin.0.script_module().is_some_and(|script| script.changes_variables);
+        self.keeps_state() || (has_variables && !plugin.world().decodes())
+    }
 }
 
 impl InstanceKey {

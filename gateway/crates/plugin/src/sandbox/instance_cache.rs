@@ -9,8 +9,8 @@
 //! The cache is not a plain LRU cache: messages call the instances in a cycle, so LRU would evict each one just before
 //! its next use. Instead, a full cache admits only a few of the new instances.
 //!
-//! Each cache has a lock, which other threads take only to drop an instance for the memory budget, or to fetch a
-//! stateful instance whose use has moved to them. An instance is outside the cache while it is called.
+//! Each cache has a lock, which other threads take only to drop an instance for the memory budget, or to fetch an
+//! instance whose use has moved to them. An instance is outside the cache while it is called.
 
 use std::collections::HashMap;
 use std::num::NonZeroUsize;
@@ -40,7 +40,7 @@ pub(crate) struct StatefulLimit {
     max: usize,
     /// What all [`StatefulLoan`]s add to `max`.
     lent: AtomicUsize,
-    /// The caches of all threads, one of which may have a given stateful instance.
+    /// The caches of all threads, one of which may have the instance of a given use.
     caches: Mutex<Vec<Weak<Mutex<CachedInstances>>>>,
 }
 
@@ -129,16 +129,15 @@ impl InstanceCache {
         Self { instances, stateful_limit, budget: budget.clone() }
     }
 
-    /// Removes an instance from the cache for a call. A stateful one may come from the cache of another thread.
+    /// Removes an instance from the cache for a call. One that [follows its use](PluginInstance::follows_its_use) may
+    /// come from the cache of another thread.
     pub(crate) fn take(&mut self, instance: &PluginInstance) -> Option<LiveInstance> {
-        if !instance.keeps_state() {
-            return self.instances.lock().stateless.take(instance);
+        let own = self.instances.lock().take(instance);
+        if own.is_some() || !instance.follows_its_use() {
+            return own;
         }
-        let own = self.instances.lock().stateful.take(instance);
-        own.or_else(|| {
-            let caches: Vec<_> = self.stateful_limit.caches.lock().iter().filter_map(Weak::upgrade).collect();
-            caches.iter().find_map(|cache| cache.lock().stateful.take(instance))
-        })
+        let caches: Vec<_> = self.stateful_limit.caches.lock().iter().filter_map(Weak::upgrade).collect();
+        caches.iter().find_map(|cache| cache.lock().take(instance))
     }
 
     /// Takes a stateless instance of the same script that has other settings.
@@ -193,8 +192,7 @@ impl IdleInstances for Mutex<CachedInstances> {
         let Some((rank, slot)) = instances.first_to_evict(lack).filter(|(rank, _)| *rank >= min_rank) else { return };
         let evicted = match slot {
             Slot::Spare(plugin) => instances.spares.pop(&plugin),
-            Slot::Used(instance) if instance.keeps_state() => instances.stateful.take(&instance),
-            Slot::Used(instance) => instances.stateless.take(&instance),
+            Slot::Used(instance) => instances.take(&instance),
         };
         // The cache's thread should not wait while the memory is unmapped.
         drop(instances);
@@ -239,6 +237,10 @@ impl CachedInstances {
             admission_attempts: 0,
             sweep_threshold: 0,
         }
+    }
+
+    fn take(&mut self, instance: &PluginInstance) -> Option<LiveInstance> {
+        if instance.keeps_state() { self.stateful.take(instance) } else { self.stateless.take(instance) }
     }
 
     /// The instance with the highest rank.

@@ -25,6 +25,15 @@ async fn the_time_limit_is_for_one_message() {
 }
 
 #[tokio::test]
+async fn a_script_keeps_its_global_variables_when_its_use_becomes_slow() {
+    let plugins = start(&quick_limits());
+    let filter = script_filter(&plugins, "let calls = 0; export default () => ++calls > 1").await;
+    assert_eq!(run_filter(&plugins, &filter, messages(1)).await, [Ok(false)]);
+    filter.plugin_use().pace.mark_slow(std::time::Instant::now());
+    assert_eq!(run_filter(&plugins, &filter, messages(1)).await, [Ok(true)]);
+}
+
+#[tokio::test]
 async fn messages_behind_a_failed_one_wait_and_a_fault_leaves_no_state() {
     let plugins = start(&quick_limits());
     let text = "(m, _, state) => { state.n = (state.n ?? 0) + 1; if (m.type) throw 'bad'; return state.n === 2 }";
