@@ -20,6 +20,15 @@ thread_local! {
     /// The time and value of the last reading of this thread's CPU clock, plus the time that stopwatches have measured
     /// since.
     static LAST_READING: Cell<Option<(Instant, Duration)>> = const { Cell::new(None) };
+    /// The CPU time that this thread has spent in [`without_charge`].
+    static UNCHARGED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
+
+/// Runs work that is another use's cost, so that it does not count for the call that this thread is making.
+pub(crate) fn without_charge(work: impl FnOnce()) {
+    let before = thread_cpu_time();
+    work();
+    UNCHARGED.set(UNCHARGED.get() + thread_cpu_time().saturating_sub(before));
 }
 
 /// Measures the CPU time of this thread.
@@ -71,7 +80,7 @@ impl CpuStopwatch {
 }
 
 fn read_and_cache(now: Instant) -> Duration {
-    let cpu_time = thread_cpu_time();
+    let cpu_time = thread_cpu_time().saturating_sub(UNCHARGED.get());
     LAST_READING.set(Some((now, cpu_time)));
     cpu_time
 }
@@ -119,6 +128,15 @@ mod tests {
         burn_cpu(Duration::from_millis(12));
         let measured = stopwatch.elapsed();
         assert!(measured >= Duration::from_millis(12), "{measured:?}");
+        assert_eq!(budget.remaining(), None);
+    }
+
+    #[test]
+    fn work_for_another_use_does_not_count() {
+        let budget = CpuBudget::new(CpuStopwatch::start(), Duration::from_millis(10));
+        without_charge(|| burn_cpu(Duration::from_millis(12)));
+        assert!(budget.remaining() > Some(Duration::from_millis(5)));
+        burn_cpu(Duration::from_millis(12));
         assert_eq!(budget.remaining(), None);
     }
 

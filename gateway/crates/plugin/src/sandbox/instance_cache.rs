@@ -24,6 +24,7 @@ use metrics::{Counter, counter};
 use parking_lot::Mutex;
 use tidegate_base::message::Tenant;
 
+use super::cpu_time::without_charge;
 use super::guest::LiveInstance;
 use crate::memory::eviction::{EvictionClass, EvictionRank, IdleInstances, Lack, SMALL_INSTANCE_BYTES};
 use crate::{MemoryBudget, Plugin, PluginInstance};
@@ -196,7 +197,10 @@ impl IdleInstances for Mutex<CachedInstances> {
         };
         // The cache's thread should not wait while the memory is unmapped.
         drop(instances);
-        evicted.expect("invariant: it was just found").charge().record_eviction(rank.class);
+        let evicted = evicted.expect("invariant: it was just found");
+        evicted.charge().record_eviction(rank.class);
+        // Unmapping a large instance takes milliseconds, and this thread may be in the call of a small one.
+        without_charge(|| drop(evicted));
         if rank.class == EvictionClass::Pinned {
             state_lost_counter("eviction").increment(1);
         }
