@@ -9,8 +9,9 @@ async fn script_filter(plugins: &Plugins, text: &str) -> PluginInstance {
 /// Each message takes a small part of the time limit, and all of them together several times the limit.
 #[tokio::test]
 async fn the_time_limit_is_for_one_message() {
-    let plugins = start(&quick_limits());
-    let text = "let calls = 0; export default () => { for (let i = 0; i < 30_000; i++); return ++calls % 2 === 0 }";
+    // A virtual machine can stall for 100 ms, and count that as the thread's CPU time.
+    let plugins = start(&PluginLimits { call_ms: 250, ..quick_limits() });
+    let text = "let calls = 0; export default () => { for (let i = 0; i < 90_000; i++); return ++calls % 2 === 0 }";
     let alternating = script_filter(&plugins, text).await;
     let expected: Vec<_> = (1..=200).map(|calls| Ok(calls % 2 == 0)).collect();
     assert_eq!(run_filter(&plugins, &alternating, messages(200)).await, expected);
