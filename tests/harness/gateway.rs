@@ -66,7 +66,8 @@ impl GatewayBuilder {
         self
     }
 
-    /// For a plugin that handles hundreds of kilobytes in one call, which can exceed the default time on a slow machine.
+    /// For a test in which no call may exceed its time, although calls are large or many. A virtual machine can stall for
+    /// longer than the default time, and count that as CPU time.
     pub(crate) fn long_plugin_calls(self) -> Self {
         self.env("TIDEGATE_PLUGINS__CALL_MS", "5000")
     }

@@ -228,7 +228,7 @@ async fn exercise(gateway: &Gateway, library: &str, mode: &str) -> (Server, Valu
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn reads_and_writes_agree_with_mbpoll() {
-    let gateway = Gateway::start().await;
+    let gateway = Gateway::builder().long_plugin_calls().start().await;
     let source = format!("{SOURCES}/modbus_server.c");
     run(Command::new("cc").args([&source, "-lmodbus", "-o"]).arg(gateway.path("modbus_server")));
     let peers = [

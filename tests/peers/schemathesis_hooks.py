@@ -1,6 +1,9 @@
 """How schemathesis sends plugins, and what it must not ask for: another password than the one that it has, and answers without an end."""
 
+from urllib.parse import parse_qs, urlsplit
+
 import schemathesis
+from schemathesis.core.failures import AcceptedNegativeData
 
 schemathesis.serializer.alias("application/wasm", "application/octet-stream")
 schemathesis.serializer.alias("text/javascript", "text/plain")
@@ -37,3 +40,25 @@ def before_call(context, case, kwargs):
             case.body = {**body, "enabled": False}
     if case.operation.path in ("/tidegate/v1/inputs/{name}", "/tidegate/v1/site") and without_addresses(body) != body:
         case.body = without_addresses(body)
+
+
+def is_ignored_in_read(name, url):
+    """Whether the manual says that a read ignores this query parameter, which a schema cannot express."""
+    query = parse_qs(url.query, keep_blank_values=True)
+    if set(query.get(name, [])) == {""}:
+        return True
+    has_expression = url.path.startswith("/inventory/managedObjects") and ("query" in query or "q" in query)
+    return has_expression and name in ("ids", "childDeviceId", "childAssetId", "childAdditionId")
+
+
+@schemathesis.hook
+def filter_failure(context, failure, case, response):
+    """Keeps a failure, unless the response follows a rule that the document states in prose."""
+    if response.status_code == 414:
+        return len(response.request.url) <= 64 * 1024
+    if not isinstance(failure, AcceptedNegativeData) or case.method != "GET":
+        return True
+    data = case.meta.phase.data
+    names = [data.parameter] if data.parameter else [mutation.parameter for mutation in data.mutations]
+    url = urlsplit(response.request.url)
+    return data.parameter_location != "query" or not names or not all(is_ignored_in_read(name, url) for name in names)
