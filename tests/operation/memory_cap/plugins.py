@@ -28,6 +28,8 @@ TABLE_MIB = {"small": [11, 11], "standard": [23, 23]}
 INSTANCES = {"small": 100, "standard": 1000}
 USES_PER_SITE_FILE = 100
 FAULT_KINDS = ["trap", "deadline", "memory", "output", "refused", "state_full", "unavailable", "quarantined"]
+# Some loads fill their whole memory in one call. On a virtual machine, those page faults can exceed the default time.
+SETTINGS = "[plugins]\ncall_ms = 1000\n"
 READINGS = 2
 KEY_READINGS = 30
 STARTED = time.monotonic()
@@ -147,7 +149,7 @@ class PeakMeter:
 
 def try_load(options, directory, load):
     """Returns the figures for the table, and below them the refusal."""
-    with running_gateway(options, directory) as (gateway, cgroup), PeakMeter(cgroup) as first:
+    with running_gateway(options, directory, SETTINGS) as (gateway, cgroup), PeakMeter(cgroup) as first:
         upload(gateway, "load", load.script)
         if load.fills_state:
             fill_state(gateway, options.profile)
@@ -165,7 +167,7 @@ def try_load(options, directory, load):
         assert refusal is None or "(plugins." in refusal, refusal
         serve(gateway, device, uses)
         counted_bytes = metric(gateway, "tidegate_plugin_budget_used_bytes")
-    with running_gateway(options, directory) as (gateway, cgroup), PeakMeter(cgroup) as second:
+    with running_gateway(options, directory, SETTINGS) as (gateway, cgroup), PeakMeter(cgroup) as second:
         serve(gateway, device, uses)
     figures = f"{uses:5} {counted_bytes / 1e6:5.0f} MB {first.bytes / 1e6:5.0f} MB {second.bytes / 1e6:5.0f} MB"
     return f"{figures}\n    {refusal}" if refusal else figures

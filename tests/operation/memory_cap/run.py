@@ -104,9 +104,9 @@ def encode(text):
 
 
 class Gateway:
-    def __init__(self, binary, profile, directory, cgroup):
+    def __init__(self, binary, profile, directory, cgroup, settings):
         config = directory / "tidegate.toml"
-        config.write_text(f'[limits]\nprofile = "{profile}"\n')
+        config.write_text(f'[limits]\nprofile = "{profile}"\n{settings}')
         ready = directory / "ready.json"
         ready.unlink(missing_ok=True)
         arguments = [binary, "serve", "--config", config, "--data", directory / "data", "--ready-file", ready]
@@ -248,11 +248,11 @@ def try_request(gateway, cgroup, senders, requests):
 
 
 @contextlib.contextmanager
-def running_gateway(options, directory):
+def running_gateway(options, directory, settings=""):
     cgroup = MemoryCgroup(options.cgroup, CAPS[options.profile])
     with contextlib.ExitStack() as cleanup:
         cleanup.callback(cgroup.remove)
-        gateway = Gateway(options.binary.resolve(), options.profile, directory, cgroup)
+        gateway = Gateway(options.binary.resolve(), options.profile, directory, cgroup, settings)
         cleanup.callback(gateway.process.wait)
         cleanup.callback(gateway.process.kill)
         yield gateway, cgroup
