@@ -152,9 +152,12 @@ fn upload(client: &mut HttpClient, method: &str, path: &str, media_type: &str, b
 }
 
 fn body(device: &str, time: &str, level: usize, code: usize) -> String {
-    let series = json!({"level": {"value": level, "unit": "#0000000"}});
+    let series = json!({"level": {"value": level}});
     let code = format!("c{code:06}");
-    json!({"source": {"id": device}, "type": TYPES[0], "time": time, "level": series, "code": code}).to_string()
+    // The sequence number is not the series' unit, because `threshold` and `deadband` convert units.
+    let sequence = json!({"unit": "#0000000"});
+    json!({"source": {"id": device}, "type": TYPES[0], "time": time, "level": series, "code": code, "sent": sequence})
+        .to_string()
 }
 
 impl Subject {
