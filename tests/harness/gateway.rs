@@ -66,8 +66,8 @@ impl GatewayBuilder {
         self
     }
 
-    /// For a test in which no call may exceed its time, although calls are large or many. A virtual machine can stall for
-    /// longer than the default time, and count that as CPU time.
+    /// Raises the time limit of plugin calls. A call with hundreds of kilobytes can exceed the default on a slow machine,
+    /// and so can any call during which a virtual machine stalls, because the stall counts as CPU time.
     pub(crate) fn long_plugin_calls(self) -> Self {
         self.env("TIDEGATE_PLUGINS__CALL_MS", "5000")
     }

@@ -1,4 +1,7 @@
-"""How schemathesis sends plugins, and what it must not ask for: another password than the one that it has, and answers without an end."""
+"""How schemathesis sends plugins, and what it must not ask for: another password than the one that it has, and answers without an end.
+
+The hook `filter_failure` also accepts documented responses that a schema cannot express.
+"""
 
 from urllib.parse import parse_qs, urlsplit
 
@@ -53,7 +56,7 @@ def is_ignored_in_read(name, url):
 
 @schemathesis.hook
 def filter_failure(context, failure, case, response):
-    """Keeps a failure, unless the response follows a rule that the document states in prose."""
+    """Keeps a failure, unless it is a 414 for a URL above 64 KiB, or a read that has ignored a parameter as documented."""
     if response.status_code == 414:
         return len(response.request.url) <= 64 * 1024
     if not isinstance(failure, AcceptedNegativeData) or case.method != "GET":

@@ -28,7 +28,7 @@ TABLE_MIB = {"small": [11, 11], "standard": [23, 23]}
 INSTANCES = {"small": 100, "standard": 1000}
 USES_PER_SITE_FILE = 100
 FAULT_KINDS = ["trap", "deadline", "memory", "output", "refused", "state_full", "unavailable", "quarantined"]
-# Some loads fill their whole memory in one call. On a virtual machine, those page faults can exceed the default time.
+# The loads `growing` and `pinned` fill their memory in one call, whose page faults can exceed the default time limit.
 SETTINGS = "[plugins]\ncall_ms = 1000\n"
 READINGS = 2
 KEY_READINGS = 30
