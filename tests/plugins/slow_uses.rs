@@ -90,6 +90,8 @@ async fn messages_of_a_slow_filter_wait_on_disk_and_outlast_a_kill() {
     site.gateway.kill9();
     site.switches.release(STEP);
     site.gateway.start_process().await;
+    let (_, status, _) = site.gateway.run(&["status"], "");
+    assert!(!status.is_empty() && !status.contains("a plugin is failing"), "{status}");
     let mut consumer = site.gateway.consumer("slow", "reader").await;
     let expected = even_values(READINGS + 2);
     assert_eq!(receive(&mut consumer, expected.len()).await, expected);

@@ -75,10 +75,13 @@ pub(crate) fn problem_name(app: &AdminState, plugin_use: &PluginUse) -> Option<S
 }
 
 /// Whether the held messages of a topic, which are given by subscription, wait for a slow plugin and not for one that
-/// has failed.
+/// has failed. After a restart, a use is not known to be slow until it has been called, so it is enough that no use has
+/// had a fault.
 pub(crate) fn waits_for_slow_plugin(app: &AdminState, tenant: &Tenant, held: &BTreeMap<u64, HeldStatistics>) -> bool {
     let routes = Vec::from_iter(held.keys().filter_map(|subscription| app.routes.get(tenant, *subscription)));
-    routes.iter().any(|route| route.is_slow())
+    let mut uses = routes.iter().flat_map(|route| route.evaluating_uses());
+    let has_no_faults = !routes.is_empty() && uses.all(|plugin_use| plugin_use.usage().own_faults() == 0);
+    (has_no_faults || routes.iter().any(|route| route.is_slow()))
         && held.values().all(|held| held.set_aside == 0)
         && !routes.iter().any(|route| route.has_failed())
 }
