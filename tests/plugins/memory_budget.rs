@@ -49,6 +49,7 @@ async fn new_uses_are_refused_but_stored_ones_are_served_and_named() {
     let refused = gateway.post("/notification2/subscriptions", &subscription(3, &pump)).await;
     let error = refused.expect_error(422, SETTING);
     assert!(error.contains("it needs 6.") && error.contains("is held by 'large' in subscription"), "{error}");
+    assert!((0..3).any(|number| error.contains(&format!("(Sub{number}); free some memory"))), "{error}");
     let upload = gateway.call("PUT", "/tidegate/v1/tables/notes").body("text/csv", large_table());
     upload.await.expect_error(422, SETTING);
 

@@ -12,6 +12,7 @@ use tidegate_admin::jobs::backups::Backups;
 use tidegate_admin::jobs::full_store_eviction::Eviction;
 use tidegate_admin::jobs::retention::expiry::RetentionTask;
 use tidegate_admin::jobs::tenant_cleanup::TenantCleanup;
+use tidegate_admin::monitoring::plugin_uses::name_items_in_memory_refusals;
 use tidegate_admin::monitoring::restore_check::RestoreCheck;
 use tidegate_admin::revisions::SiteRevisions;
 use tidegate_admin::site_file::source::find_references;
@@ -406,6 +407,7 @@ pub(super) async fn start_components(
         leftovers: tidegate_admin::site_file::Leftovers::default(),
     };
     let app = Arc::new(app);
+    name_items_in_memory_refusals(&app);
     let sealing = SealingJob::new(app.history.clone(), app.store.clone(), &app.config.store, app.clock.clone());
     let sealing = app.stopping.clone().run_until_cancelled_owned(sealing.run(app.compactions.clone()));
     tokio::spawn(supervised("sealing", sealing));

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -44,9 +45,8 @@ impl fmt::Display for UsingItem {
 }
 
 /// `None` if the item is still being created, or has just been deleted.
-pub(crate) fn describe(app: &AdminState, plugin_use: &PluginUse) -> Option<UsingItem> {
-    let tenant = plugin_use.tenant();
-    match plugin_use.item() {
+pub(crate) fn describe(app: &AdminState, tenant: &Tenant, item: &UseItem) -> Option<UsingItem> {
+    match item {
         UseItem::Subscription(id) | UseItem::AuditOutput(id) => {
             let route = app.routes.get(tenant, *id)?;
             Some(match route.topic.owning_output() {
@@ -71,7 +71,17 @@ pub(crate) fn describe(app: &AdminState, plugin_use: &PluginUse) -> Option<Using
 
 /// The name under which the status lists a use, such as `threshold in output hook`.
 pub(crate) fn problem_name(app: &AdminState, plugin_use: &PluginUse) -> Option<String> {
-    Some(format!("{} in {}", plugin_use.plugin(), describe(app, plugin_use)?))
+    Some(format!("{} in {}", plugin_use.plugin(), describe(app, plugin_use.tenant(), plugin_use.item())?))
+}
+
+/// Makes the refusals of the memory budget name items as the status does.
+pub fn name_items_in_memory_refusals(app: &Arc<AdminState>) {
+    // The state owns the budget.
+    let weak_app = Arc::downgrade(app);
+    app.plugins.memory().set_item_namer(move |owner| {
+        let app = weak_app.upgrade()?;
+        Some(describe(&app, &owner.tenant, &owner.item)?.to_string())
+    });
 }
 
 /// Whether the held messages of a topic, which are given by subscription, wait for a slow plugin and not for one that

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
@@ -19,12 +19,15 @@ use crate::PluginLimits;
 #[derive(Clone)]
 pub struct MemoryBudget(Arc<SharedBudget>);
 
+type ItemNamer = Box<dyn Fn(&MemoryOwner) -> Option<String> + Send + Sync>;
+
 struct SharedBudget {
     books: Mutex<Books>,
     overdraft_returned: Condvar,
     /// Whether the ledger has a lack. It is read after each call, which therefore needs no lock.
     is_exceeded: AtomicBool,
     caches: Mutex<Vec<Weak<dyn IdleInstances>>>,
+    item_namer: OnceLock<ItemNamer>,
 }
 
 impl Default for MemoryBudget {
@@ -44,7 +47,22 @@ impl MemoryBudget {
             overdraft_returned: Condvar::new(),
             is_exceeded: AtomicBool::new(false),
             caches: Mutex::default(),
+            item_namer: OnceLock::new(),
         }))
+    }
+
+    /// Sets how refusals name the item of the largest use. Only the first call has an effect.
+    pub fn set_item_namer(&self, namer: impl Fn(&MemoryOwner) -> Option<String> + Send + Sync + 'static) {
+        self.0.item_namer.get_or_init(|| Box::new(namer));
+    }
+
+    /// Adds the name of the largest use's item. The namer locks the registries of items, whose writers lock the budget
+    /// and the state of plugins, so the caller must hold neither of those locks.
+    pub(super) fn with_item_name(&self, mut refusal: MemoryRefusal) -> MemoryRefusal {
+        if let (Some(namer), Some(holder)) = (self.0.item_namer.get(), &refusal.holder) {
+            refusal.item_name = namer(holder).map(String::into_boxed_str);
+        }
+        refusal
     }
 
     /// The memory that instances, state, keys and tables take now, and the limit.
@@ -72,7 +90,8 @@ impl MemoryBudget {
     /// # Errors
     /// If less is free.
     pub fn check_free(&self, bytes: usize, tenant: &Tenant) -> Result<(), MemoryRefusal> {
-        self.read().check_free(bytes, 0, tenant)
+        let checked = self.read().check_free(bytes, 0, tenant);
+        checked.map_err(|refusal| self.with_item_name(refusal))
     }
 
     /// Checks that a new use of a tenant can start with this much state.
@@ -82,7 +101,12 @@ impl MemoryBudget {
     pub fn check_new_state(&self, bytes: usize, tenant: &Tenant) -> Result<(), MemoryRefusal> {
         let books = self.read();
         let (max_bytes, limit) = books.ledger.max_new_state();
-        if bytes <= max_bytes { Ok(()) } else { Err(books.refuse(bytes, max_bytes, limit, tenant)) }
+        if bytes <= max_bytes {
+            return Ok(());
+        }
+        let refusal = books.refuse(bytes, max_bytes, limit, tenant);
+        drop(books);
+        Err(self.with_item_name(refusal))
     }
 
     /// Sets the size of all lookup tables, and drops instances that no longer fit.

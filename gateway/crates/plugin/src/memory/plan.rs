@@ -43,7 +43,9 @@ impl MemoryPlan {
         } else if need.has_state {
             bytes += books.ledger.state_share();
         }
-        books.check_free(bytes, self.bytes, &owner.tenant)?;
+        let checked = books.check_free(bytes, self.bytes, &owner.tenant);
+        drop(books);
+        checked.map_err(|refusal| budget.with_item_name(refusal))?;
         self.bytes += bytes;
         self.shared_keys.extend(*shared_key);
         Ok(())

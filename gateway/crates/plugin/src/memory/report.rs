@@ -20,20 +20,6 @@ pub struct MemoryOwner {
     pub plugin: Arc<str>,
 }
 
-impl fmt::Display for MemoryOwner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let plugin = &self.plugin;
-        match &self.item {
-            UseItem::Subscription(id) => write!(f, "'{plugin}' in subscription or output {id}"),
-            UseItem::AuditOutput(_) => write!(f, "'{plugin}' in an output"),
-            UseItem::NgsiSubscription(_) => write!(f, "'{plugin}' in a subscription of NGSI-LD"),
-            UseItem::Input(_) => write!(f, "'{plugin}' in an input"),
-            UseItem::Rule(name) => write!(f, "'{plugin}' in rule {name}"),
-            UseItem::Trial => write!(f, "'{plugin}' in a trial"),
-        }
-    }
-}
-
 /// The memory of one use, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryUsage {
@@ -76,22 +62,45 @@ pub(super) enum LargestHolder {
 }
 
 /// Why the budget has refused memory. The text has the figures, the setting and the largest use.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct MemoryRefusal(Box<str>);
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemoryRefusal {
+    /// The text without the advice. If there is a `holder`, it ends with the name of its plugin.
+    reason: Box<str>,
+    /// The largest use, if it belongs to the tenant that is refused.
+    pub(super) holder: Option<Box<MemoryOwner>>,
+    /// The name of the holder's item, such as `output hook`.
+    pub(super) item_name: Option<Box<str>>,
+}
 
 impl MemoryRefusal {
     /// The text is for `tenant`, so it names no use of another one.
     pub(super) fn new(cause: &str, limit: Limit, largest: Option<&(LargestHolder, usize)>, tenant: &Tenant) -> Self {
-        let mut text = format!("{cause}, of {} for all plugins ({})", format_bytes(limit.bytes as u64), limit.setting);
-        if let Some((holder, bytes)) = largest {
-            let holder = match holder {
+        let mut reason =
+            format!("{cause}, of {} for all plugins ({})", format_bytes(limit.bytes as u64), limit.setting);
+        let mut holder = None;
+        if let Some((largest, bytes)) = largest {
+            let name = match largest {
                 LargestHolder::Tables => "lookup tables".to_owned(),
-                LargestHolder::Use(owner) if owner.tenant == *tenant => owner.to_string(),
+                LargestHolder::Use(owner) if owner.tenant == *tenant => {
+                    holder = Some(Box::new(owner.clone()));
+                    format!("'{}'", owner.plugin)
+                }
                 LargestHolder::Use(_) => "a plugin of another tenant".to_owned(),
             };
-            text.push_str(&format!("; the most, {}, is held by {holder}", format_bytes(*bytes as u64)));
+            reason.push_str(&format!("; the most, {}, is held by {name}", format_bytes(*bytes as u64)));
         }
-        Self(format!("{text}; free some memory, or raise that setting").into())
+        Self { reason: reason.into(), holder, item_name: None }
     }
 }
+
+impl fmt::Display for MemoryRefusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.reason)?;
+        if let Some(item_name) = &self.item_name {
+            write!(f, " in {item_name}")?;
+        }
+        f.write_str("; free some memory, or raise that setting")
+    }
+}
+
+impl std::error::Error for MemoryRefusal {}

@@ -44,7 +44,7 @@ impl MemoryBudget {
         owner: &MemoryOwner,
         need: MemoryNeed,
     ) -> Result<Reservation, MemoryRefusal> {
-        self.reserve_if(key, owner, need, true)
+        self.reserve_if(key, owner, need, true).map_err(|refusal| self.with_item_name(refusal))
     }
 
     /// Reserves the share of a stored use, even beyond the budget.

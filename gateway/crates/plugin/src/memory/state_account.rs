@@ -56,7 +56,8 @@ impl StateAccount {
     /// Adds bytes if they are within the use's share, or if enough memory is free.
     ///
     /// # Errors
-    /// Otherwise. The account is then unchanged.
+    /// Otherwise. The account is then unchanged. The refusal names the largest use's plugin but not its item, which
+    /// cannot be looked up while the caller has the state locked. The recorded shortage has both.
     pub fn try_grow(&self, kind: StateKind, bytes: usize) -> Result<(), MemoryRefusal> {
         if bytes > 0 && self.bytes() + bytes > self.share + self.granted.load(Relaxed) {
             self.budget.update(|books| {

@@ -89,11 +89,20 @@ impl IdleInstances for FakeCache {
 #[test]
 fn a_use_that_does_not_fit_is_refused_with_the_figures_and_the_setting() {
     let budget = MemoryBudget::default();
+    let namer_budget = budget.clone();
+    budget.set_item_namer(move |_| {
+        // This would deadlock if the budget were still locked.
+        assert!(namer_budget.shortages().is_empty());
+        Some("output hook".to_owned())
+    });
     let mut reservations: Vec<_> = (0..5).map(|id| reserve(&budget, id, 24 * MIB, false).unwrap()).collect();
     let error = reserve(&budget, 5, 24 * MIB, false).err().unwrap().to_string();
     let expected = "it needs 25 MiB more memory, but only 19 MiB can be reserved, of 256 MiB for all plugins \
-                    (plugins.total_memory_bytes); the most, 25 MiB, is held by 'mine' in subscription";
+                    (plugins.total_memory_bytes); the most, 25 MiB, is held by 'mine' in output hook; free";
     assert!(error.starts_with(expected), "{error}");
+    let tenant = "t1".into();
+    let for_table = budget.check_free(100 * MIB, &tenant).unwrap_err().to_string();
+    assert!(for_table.contains("'mine' in output hook;"), "{for_table}");
 
     let large = MemoryNeed { instance_bytes: 24 * MIB, is_pinned: false, has_state: false };
     assert!(budget.try_reserve(0, &owner("t1", 6), large).is_ok(), "it shares an instance");

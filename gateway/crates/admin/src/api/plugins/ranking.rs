@@ -139,7 +139,7 @@ async fn get(State(app): AdminStateExtractor, caller: Caller, uri: Uri) -> Resul
         Some(RankedUse {
             plugin: plugin.name.to_string(),
             version: plugin.tenant.as_ref().map(|_| plugin.version),
-            used_by: describe(&app, plugin_use)?,
+            used_by: describe(&app, plugin_use.tenant(), plugin_use.item())?,
             messages: *messages,
             cost: *cost,
             quarantined: plugin_use.quarantine().is_some(),
