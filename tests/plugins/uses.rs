@@ -92,8 +92,8 @@ async fn bad_messages_cost_no_good_one_under_drop_or_pass_and_show_in_the_status
 
 #[tokio::test]
 async fn a_loop_in_a_shared_call_is_blamed_only_on_the_use_of_its_message() {
-    // One message can crash a used instance in its batch and in the background, and then a fresh one.
-    let gateway = Gateway::with_config("[plugins]\nquarantine_faults = 4\n").await;
+    // The message can crash up to three instances. Counting it twice would quarantine the use.
+    let gateway = Gateway::with_config("[plugins]\nquarantine_faults = 2\n").await;
     upload_script(&gateway, "picky", PICKY).await.expect(201);
     let pump = gateway.device("pump").await;
     let fan = gateway.device("fan").await;

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use tidegate_base::message::SourceId;
 
-use crate::faults::admission::{Admission, admit, record_failed_call, record_sources};
+use crate::faults::admission::{Admission, FailedCall, admit, record_failed_call, record_sources};
 use crate::faults::quarantine::Quarantine;
 use crate::host::functions::{CallBatch, CallInput, SharedServices};
 use crate::memory::eviction::SMALL_INSTANCE_BYTES;
@@ -220,15 +220,18 @@ impl PluginCaller {
         let started = stopwatch.started;
         instance.0.usage.record_call();
         let is_fresh = live.is_none();
-        let record_failure = |messages: &[Arc<C::Input>], fault: &PluginFault| {
-            record_failed_call(&self.quarantine, &self.limits, instance, messages, fault, started);
+        let record_failure = |messages: &[Arc<C::Input>], fault: &PluginFault, is_first: bool| {
+            // Only a message that has had a fresh instance to itself gets the fault.
+            let is_retried = !(is_fresh && is_first && messages.len() == 1);
+            let call = FailedCall { messages, fault, started, is_retried };
+            record_failed_call(&self.quarantine, &self.limits, instance, &call);
         };
         let mut current = match live.take() {
             Some(live) => live,
             None => {
                 instance.0.usage.record_instantiation();
                 let created = self.instantiate(instance, self.instantiate_timeout(instance));
-                let created = created.inspect_err(|fault| record_failure(batch.messages(), fault))?;
+                let created = created.inspect_err(|fault| record_failure(batch.messages(), fault, true))?;
                 stopwatch = CpuStopwatch::start();
                 created
             }
@@ -236,7 +239,8 @@ impl PluginCaller {
         let results = self.call_live::<C>(instance, &mut current, batch, stopwatch);
         if current.store.data().limiter.is_postponed {
             let results = results.unwrap_or_default();
-            record_failure(std::slice::from_ref(&batch.messages()[results.len()]), &PluginFault::Stopped);
+            let postponed = std::slice::from_ref(&batch.messages()[results.len()]);
+            record_failure(postponed, &PluginFault::Stopped, results.is_empty());
             return if results.is_empty() { Err(PluginFault::Stopped) } else { Ok(results) };
         }
         let mut results = match results {
@@ -252,7 +256,7 @@ impl PluginCaller {
                 if only_source.is_some() {
                     host.log_fault(&fault, only_source);
                 }
-                record_failure(batch.messages(), &fault);
+                record_failure(batch.messages(), &fault, true);
                 return Err(fault);
             }
             Ok(results) => results,
@@ -266,7 +270,7 @@ impl PluginCaller {
             state_lost_counter("trap").increment(1);
         }
         let message = &batch.messages()[results.len()];
-        record_failure(std::slice::from_ref(message), &fault);
+        record_failure(std::slice::from_ref(message), &fault, results.is_empty());
         current.store.data_mut().log_fault(&fault, Some(message.source().clone()));
         if is_fresh && results.is_empty() {
             results.push(Err(fault));

@@ -65,15 +65,23 @@ pub(crate) fn admit<M: CallInput>(limits: &PluginLimits, instance: &PluginInstan
     Admission::Fail(count, fault)
 }
 
+/// A call that has ended without a result for `messages`.
+pub(crate) struct FailedCall<'a, M> {
+    pub(crate) messages: &'a [Arc<M>],
+    pub(crate) fault: &'a PluginFault,
+    pub(crate) started: Instant,
+    /// Whether the messages get another call, and not this fault.
+    pub(crate) is_retried: bool,
+}
+
 /// Counts a failed call, and quarantines each of its uses that fails too often and for all sources.
 pub(crate) fn record_failed_call<M: CallInput>(
     quarantine: &Quarantine,
     limits: &PluginLimits,
     instance: &PluginInstance,
-    messages: &[Arc<M>],
-    fault: &PluginFault,
-    started: Instant,
+    call: &FailedCall<'_, M>,
 ) {
+    let FailedCall { messages, fault, started, is_retried } = *call;
     let is_plugin_at_fault = match fault {
         PluginFault::Trap(_)
         | PluginFault::Memory
@@ -110,7 +118,13 @@ pub(crate) fn record_failed_call<M: CallInput>(
         // An input must learn which message it is before the source is excluded, in order to set it aside.
         FailurePolicy::UploadedDecoder | FailurePolicy::NeverQuarantined => messages.len() == 1,
     };
-    let crash = Crash { fault, source: is_source_known.then_some(first), duration: started.elapsed(), policy };
+    let crash = Crash {
+        fault,
+        source: is_source_known.then_some(first),
+        duration: started.elapsed(),
+        policy,
+        is_retried: is_retried && messages.len() == 1,
+    };
     for plugin_use in uses {
         let is_broken = plugin_use.failures().record_crash(&crash, limits, Instant::now());
         if is_broken {

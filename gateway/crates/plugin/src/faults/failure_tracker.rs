@@ -59,6 +59,8 @@ impl FailurePolicy {
 enum SourceResult {
     Refused,
     Crashed,
+    /// It has crashed a used instance, and gets another call.
+    AwaitsRetry,
 }
 
 /// A set of sources with one bit for each hash, so that a use needs no memory for each device that works. It may
@@ -110,12 +112,12 @@ impl FailureWindow {
         self.since.is_some_and(|since| now.saturating_duration_since(since) >= length)
     }
 
-    /// Counts a failure, and returns whether the limit is reached.
-    fn record(&mut self, limits: &PluginLimits, now: Instant) -> bool {
+    /// Adds `failures` to the count, and returns whether the limit is reached.
+    fn record(&mut self, failures: u32, limits: &PluginLimits, now: Instant) -> bool {
         if self.since.is_none() || self.has_expired(limits, now) {
             *self = Self { since: Some(now), ..Self::default() };
         }
-        self.count = self.count.saturating_add(1);
+        self.count = self.count.saturating_add(failures);
         self.count >= limits.quarantine_faults
     }
 }
@@ -156,25 +158,33 @@ impl FailureTracker {
     /// Records that a subscription's plugin returned an error. Returns whether it must be quarantined.
     pub(crate) fn record_refusal(&mut self, source: &SourceId, limits: &PluginLimits, now: Instant) -> bool {
         self.record_failure(source, SourceResult::Refused);
-        let is_broken = self.refusals.record(limits, now) && self.working.is_empty();
+        let is_broken = self.refusals.record(1, limits, now) && self.working.is_empty();
         if is_broken && self.restriction.is_none() {
             self.restrict(TRIAL_SHARE, limits, now);
         }
         is_broken
     }
 
-    /// Records a failed call. Returns whether the plugin must be quarantined.
+    /// Whether the next call for this source repeats a message whose crash has been counted.
+    pub(crate) fn awaits_retry(&self, source: &SourceId) -> bool {
+        self.failing.get(&self.key_of(source)) == Some(&SourceResult::AwaitsRetry)
+    }
+
+    /// Records a failed call. The retries of a message take time, but do not count again. Returns whether the plugin must
+    /// be quarantined.
     pub(crate) fn record_crash(&mut self, crash: &Crash<'_>, limits: &PluginLimits, now: Instant) -> bool {
         if self.restriction.is_none() && self.crashes.has_expired(limits, now) {
             self.forget_failures();
         }
         self.last_crash = Some(crash.fault.clone());
-        let is_known = crash.source.is_some_and(|source| self.record_failure(source, SourceResult::Crashed));
+        let is_repeated = crash.source.is_some_and(|source| self.awaits_retry(source));
+        let result = if crash.is_retried { SourceResult::AwaitsRetry } else { SourceResult::Crashed };
+        let is_known = crash.source.is_some_and(|source| self.record_failure(source, result));
         if let Some(Restriction { trial_time, repeat_time, .. }) = &mut self.restriction {
             let time_left = if is_known { repeat_time } else { trial_time };
             *time_left = time_left.saturating_sub(crash.duration);
         }
-        if !self.crashes.record(limits, now) {
+        if !self.crashes.record(u32::from(!is_repeated), limits, now) {
             if matches!(crash.fault, PluginFault::Deadline) {
                 self.crashes.timeouts += crash.duration;
             }
@@ -226,11 +236,11 @@ impl FailureTracker {
         match self.failing.get(&self.key_of(source)) {
             None if self.working.contains(source) || self.removed.contains(source) => true,
             Some(SourceResult::Refused) => sets_aside || !is_quarantined,
-            Some(SourceResult::Crashed) if sets_aside => {
+            Some(SourceResult::Crashed | SourceResult::AwaitsRetry) if sets_aside => {
                 self.restriction.as_ref().is_none_or(|restriction| !restriction.repeat_time.is_zero())
             }
             // In each period a decoder may crash again, to get past bad messages to the good ones behind them.
-            Some(SourceResult::Crashed) => {
+            Some(SourceResult::Crashed | SourceResult::AwaitsRetry) => {
                 is_decoder && (!is_quarantined || self.crashes.count < limits.quarantine_faults)
             }
             None => is_decoder || self.restriction.as_ref().is_none_or(|restriction| !restriction.trial_time.is_zero()),
@@ -284,6 +294,8 @@ pub(crate) struct Crash<'a> {
     pub(crate) source: Option<&'a SourceId>,
     pub(crate) duration: Duration,
     pub(crate) policy: FailurePolicy,
+    /// Whether one known message has caused it, and gets another call.
+    pub(crate) is_retried: bool,
 }
 
 fn period(limits: &PluginLimits) -> Duration {
@@ -301,7 +313,8 @@ mod tests {
 
     fn crash(tracker: &mut FailureTracker, source: &str, policy: FailurePolicy, now: Instant) -> bool {
         let (fault, source) = (PluginFault::Deadline, source.into());
-        let crash = Crash { fault: &fault, source: Some(&source), duration: Duration::from_secs(1), policy };
+        let crash =
+            Crash { fault: &fault, source: Some(&source), duration: Duration::from_secs(1), policy, is_retried: false };
         tracker.record_crash(&crash, &limits(), now)
     }
 
@@ -342,12 +355,35 @@ mod tests {
     }
 
     #[test]
+    fn a_message_counts_once_however_often_it_is_retried() {
+        let mut tracker = FailureTracker::default();
+        let source = "a".into();
+        let fail = |tracker: &mut FailureTracker, is_retried| {
+            let fault = &PluginFault::Deadline;
+            let crash =
+                Crash { fault, source: Some(&source), duration: Duration::ZERO, policy: SettingAside, is_retried };
+            tracker.record_crash(&crash, &limits(), Instant::now());
+            tracker.crashes.count
+        };
+        assert_eq!([true, true, false].map(|is_retried| fail(&mut tracker, is_retried)), [1, 1, 1]);
+        assert_eq!(fail(&mut tracker, true), 2, "the next message");
+        tracker.record_success(&source);
+        assert_eq!(fail(&mut tracker, true), 3, "a crash counts even if its retry succeeds");
+    }
+
+    #[test]
     fn long_timeouts_lead_to_quarantine_unless_they_are_rare() {
         let timeouts_until_quarantine = |call_seconds: u64, interval_seconds: u64| {
             let mut tracker = FailureTracker::default();
             let start = Instant::now();
             let duration = Duration::from_secs(call_seconds);
-            let crash = Crash { fault: &PluginFault::Deadline, source: None, duration, policy: Subscription };
+            let crash = Crash {
+                fault: &PluginFault::Deadline,
+                source: None,
+                duration,
+                policy: Subscription,
+                is_retried: false,
+            };
             (1..100).find(|number| {
                 let now = start + Duration::from_secs(number * interval_seconds);
                 tracker.record_crash(&crash, &PluginLimits::default(), now)
