@@ -280,7 +280,7 @@ fn plugin_table(plugins: &[PluginSummary]) -> Vec<String> {
         "BYTES",
         "SUBSCRIPTIONS",
         "INPUTS",
-        "HELD",
+        "HELD IN THEIR QUEUES",
         "AUTHOR",
         "CREATED",
         "IN QUARANTINE",
@@ -353,6 +353,7 @@ mod tests {
         ]);
         let lines = plugin_table(&plugins.unwrap());
         let words = |line: &String| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>().join(" ");
+        assert!(words(&lines[0]).contains("SUBSCRIPTIONS INPUTS HELD IN THEIR QUEUES"), "{}", lines[0]);
         assert_eq!(words(&lines[1]), "deadband filter built-in - - 4 - 1 - - -");
         assert_eq!(words(&lines[2]), "mine transform 2 wasm 7 0 5 3 ann 2026-11-30T00:00:00.000Z it failed");
     }

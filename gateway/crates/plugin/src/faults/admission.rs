@@ -125,7 +125,11 @@ pub(crate) fn record_failed_call<M: CallInput>(
         policy,
         is_retried: is_retried && messages.len() == 1,
     };
+    let may_be_leak = is_retried && ExhaustedResource::of(fault).is_some();
     for plugin_use in uses {
+        if may_be_leak && !plugin_use.failures().awaits_retry(first) {
+            plugin_use.record_retried_fault(fault);
+        }
         let is_broken = plugin_use.failures().record_crash(&crash, limits, Instant::now());
         if is_broken {
             quarantine.impose(plugin_use, fault);

@@ -80,6 +80,19 @@ async fn a_shared_call_makes_only_the_use_of_a_costly_message_slow() {
 }
 
 #[tokio::test]
+async fn a_memory_fault_counts_once_for_its_use_whether_or_not_its_retry_succeeds() {
+    const GREEDY: &str = "let calls = 0; export default ({ type }) => { calls++; const held = []; \
+                          while (type === 'always' || calls > 1) held.push(new Uint8Array(1 << 20)); return true }";
+    let plugins = start(&PluginLimits { script_memory_bytes: 4 << 20, ..PluginLimits::default() });
+    let filter = use_of(&plugins, &script(&plugins, World::Filter, GREEDY).await.unwrap(), "{}", 1.into()).await;
+    for (kind, expected, faults) in [("a", Ok(true), 0), ("a", Ok(true), 1), ("always", Err(PluginFault::Memory), 2)] {
+        let result = run_filter(&plugins, &filter, messages_of_types([kind])).await.remove(0);
+        filter.record_result(&result, Duration::ZERO);
+        assert_eq!((result, filter.plugin_use().usage().own_faults()), (expected, faults));
+    }
+}
+
+#[tokio::test]
 async fn no_instance_carries_data_to_another_audience() {
     let plugins = start(&PluginLimits::default());
     // The alias hides the change from `changes_module_variables`.

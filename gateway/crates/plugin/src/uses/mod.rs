@@ -98,6 +98,8 @@ pub struct PluginUse {
     pub(crate) pace: Pace,
     recent_faults: Mutex<Option<RecentFaults>>,
     exhausted: Mutex<Option<(ExhaustedResource, Instant)>>,
+    /// The kind of a fault that has been counted before its retry.
+    retried_fault: Mutex<Option<&'static str>>,
 }
 
 impl PluginUse {
@@ -111,6 +113,7 @@ impl PluginUse {
             pace: Pace::default(),
             recent_faults: Mutex::default(),
             exhausted: Mutex::default(),
+            retried_fault: Mutex::default(),
         }
     }
 
@@ -167,12 +170,21 @@ impl PluginUse {
         *self.exhausted.lock() = Some((resource, Instant::now()));
     }
 
+    /// Counts the fault of a call whose messages are retried. If a retry fails in the same way, that is not counted again.
+    pub(crate) fn record_retried_fault(&self, fault: &PluginFault) {
+        self.counters.record_fault(fault, 1);
+        *self.retried_fault.lock() = Some(fault.kind());
+    }
+
     pub(crate) fn record_fault(&self, fault: &PluginFault) {
         // A placeholder has the same use as the plugin that it stands in for.
         if *fault == PluginFault::Loading {
             return;
         }
-        self.counters.record_fault(fault, 1);
+        let is_counted = self.retried_fault.lock().take_if(|kind| *kind == fault.kind()).is_some();
+        if !is_counted {
+            self.counters.record_fault(fault, 1);
+        }
         if let Some(resource) = ExhaustedResource::of(fault) {
             self.record_exhaustion(resource);
         }
