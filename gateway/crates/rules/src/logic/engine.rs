@@ -374,7 +374,17 @@ impl RuleEngine {
             }
             let InstanceKey { rule, instance } = owner;
             let (values, effects) = (Vec::new(), vec![effect]);
-            let firing = Firing { rule, instance, time_ms: now_ms, due_ms: now_ms, cause, branch, values, effects };
+            let firing = Firing {
+                rule,
+                instance,
+                time_ms: now_ms,
+                fired_ms: now_ms,
+                due_ms: now_ms,
+                cause,
+                branch,
+                values,
+                effects,
+            };
             self.environment.outcome.firings.push(firing);
         }
         for (key, text) in std::mem::take(&mut self.environment.reconciler.displaced) {

@@ -35,7 +35,10 @@ pub(crate) struct Firing {
     pub(crate) rule: Name,
     /// The device that `*` stands for, or empty.
     pub(crate) instance: Name,
+    /// The time of its alarms, events and stored values.
     pub(crate) time_ms: i64,
+    /// When it really happened. Later than `time_ms` if the reading has waited for a slow rule.
+    pub(crate) fired_ms: i64,
     /// Earlier than `time_ms` for a time that was missed.
     pub(crate) due_ms: i64,
     pub(crate) cause: Cause,

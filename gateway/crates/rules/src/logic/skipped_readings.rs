@@ -145,7 +145,9 @@ impl RuleEngine {
             review.unreported.push(firing);
         }
         if review.instance.state.is_active == review.was_active {
-            let notifications = review.unreported.drain(..).filter_map(|firing| to_notifications(firing, own));
+            let fired_ms = self.environment.now_ms;
+            let notifications =
+                review.unreported.drain(..).filter_map(|firing| to_notifications(Firing { fired_ms, ..firing }, own));
             self.environment.outcome.firings.extend(notifications);
         }
         Some(result)
@@ -165,7 +167,9 @@ impl RuleEngine {
         let Some(review) = self.reviews.remove(key) else { return };
         let own = self.rules[&key.rule].instances.get(&key.instance);
         if let Some(own) = own.filter(|own| own.state.since_ms == review.since_ms) {
-            let notifications = review.unreported.into_iter().filter_map(|firing| to_notifications(firing, own));
+            let fired_ms = self.environment.now_ms;
+            let notifications =
+                review.unreported.into_iter().filter_map(|firing| to_notifications(Firing { fired_ms, ..firing }, own));
             self.environment.outcome.firings.extend(notifications);
         }
     }

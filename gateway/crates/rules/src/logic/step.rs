@@ -113,6 +113,7 @@ impl InstanceStep<'_> {
             rule: self.rule.name.clone(),
             instance: self.instance.name.clone(),
             time_ms: self.now_ms,
+            fired_ms: self.environment.now_ms,
             due_ms: self.due_ms,
             cause,
             branch,

@@ -18,7 +18,7 @@ const MAX_LISTED: usize = 2_000;
 
 pub(super) fn encode(firing: &Firing) -> String {
     let sign = if firing.branch == Branch::Then { '+' } else { '-' };
-    format!("{sign}{} {}\n", firing.time_ms, firing.instance.replace('\n', " "))
+    format!("{sign}{} {}\n", firing.fired_ms, firing.instance.replace('\n', " "))
 }
 
 fn decode(line: &str) -> Option<(i64, Branch, &str)> {

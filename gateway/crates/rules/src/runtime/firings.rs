@@ -79,7 +79,7 @@ impl ActionOutcome {
 impl FiringRecord {
     pub(crate) fn new(firing: &Firing) -> Self {
         Self {
-            time: timestamps::format_ms(firing.time_ms),
+            time: timestamps::format_ms(firing.fired_ms),
             device: firing.instance.to_string(),
             branch: firing.branch,
             cause: OpenEnum::from(firing.cause).to_string(),

@@ -1,7 +1,10 @@
 //! Rules whose plugin or expression is slow.
 
+use tidegate_base::time::timestamps::format_ms;
+
 use super::site::{Site, ms, report};
 use crate::logic::{Doubt, Event, Freshness, TimedEvent};
+use crate::runtime::FiringRecord;
 use crate::spec::tests::{fields, guide_rules};
 
 const ALL: usize = usize::MAX;
@@ -42,6 +45,16 @@ fn other_rules_go_on_and_the_slow_one_gets_each_reading_across_a_restart() {
     site.expect(1, &["0 a 2", "0 b 3"]);
     assert_eq!(problem(&site, 1, "rule"), "");
     assert!(site.waiting.is_empty());
+}
+
+#[test]
+fn a_late_firing_is_shown_with_the_time_at_which_it_ran() {
+    let mut site = with_slow_rule(ECHO);
+    site.read("a/x", &[(0, 1)]);
+    site.finish_slow_calls(ms(1), ALL);
+    let shown = Vec::from_iter(site.firings.iter().map(|firing| FiringRecord::new(firing).time));
+    assert_eq!(shown, [format_ms(ms(1))]);
+    site.expect(1, &["0 a 1"]);
 }
 
 #[test]
