@@ -26,6 +26,8 @@ pub struct LogEntry {
     pub user: u64,
     /// The source of the message, unless the call was for several or none.
     pub source: Option<SourceId>,
+    /// For a rule with `*`, the device that it stands for.
+    pub rule_device: Option<Box<str>>,
     /// The level and the text.
     pub line: LogLine,
     /// The call stack of a fault.
@@ -35,7 +37,12 @@ pub struct LogEntry {
 impl LogEntry {
     fn bytes(&self) -> usize {
         let source_bytes = self.source.as_ref().map_or(0, |source| source.as_str().len());
-        size_of::<Self>() + source_bytes + self.line.text.len() + self.stack.as_deref().map_or(0, str::len)
+        let device_bytes = self.rule_device.as_deref().map_or(0, str::len);
+        size_of::<Self>()
+            + source_bytes
+            + device_bytes
+            + self.line.text.len()
+            + self.stack.as_deref().map_or(0, str::len)
     }
 }
 
@@ -115,8 +122,17 @@ mod tests {
     fn push(logs: &RecentLogs, plugin: &str, count: usize) {
         let line = LogLine { level: "info".into(), text: "x".repeat(500).into() };
         let plugin = PluginId::built_in(plugin);
-        let entry =
-            LogEntry { number: 0, time_ms: 0, plugin, world: World::Filter, user: 1, source: None, line, stack: None };
+        let entry = LogEntry {
+            number: 0,
+            time_ms: 0,
+            plugin,
+            world: World::Filter,
+            user: 1,
+            source: None,
+            rule_device: None,
+            line,
+            stack: None,
+        };
         (0..count).for_each(|_| logs.push(&"t".into(), entry.clone()));
     }
 

@@ -132,6 +132,7 @@ impl PluginCall for RuleCall {
 
 fn decide(live: &mut LiveInstance, situation: &RuleSituation) -> CallResult<RuleDecision> {
     live.store.data_mut().set_clock(|| situation.now_ms);
+    live.store.data_mut().log.rule_device = situation.device.as_deref().map(Box::from);
     let Guest::Rule(rule) = &live.guest else { return Ok(Err(refusal_fault("it is not a rule plugin"))) };
     let aliases: Vec<&str>;
     let trigger = match &situation.trigger {

@@ -28,12 +28,14 @@ pub(crate) struct GuestLog {
     pub(crate) stack: Option<String>,
     /// The subscription, input or rule that the current call is for. A trial has none, and leaves no recent lines.
     pub(crate) user: Option<u64>,
+    /// The device that `*` stands for in the current call of a rule, whose source is the rule's name.
+    pub(crate) rule_device: Option<Box<str>>,
     pub(super) throttle: Arc<LogThrottle>,
 }
 
 impl GuestLog {
     pub(crate) fn new(instance: &PluginInstance) -> Self {
         let throttle = Arc::clone(&instance.plugin().0.guest_log_throttle);
-        Self { lines: Vec::new(), stack: None, user: instance.0.configured_for, throttle }
+        Self { lines: Vec::new(), stack: None, user: instance.0.configured_for, rule_device: None, throttle }
     }
 }

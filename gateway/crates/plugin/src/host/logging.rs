@@ -28,8 +28,17 @@ impl HostState {
     fn add_recent_line(&self, line: LogLine, stack: Option<Box<str>>, source: Option<SourceId>) {
         let Some(user) = self.log.user else { return };
         let time_ms = Clock::system().now_ms();
-        let entry =
-            LogEntry { number: 0, time_ms, plugin: self.plugin.clone(), world: self.world, user, source, line, stack };
+        let entry = LogEntry {
+            number: 0,
+            time_ms,
+            plugin: self.plugin.clone(),
+            world: self.world,
+            user,
+            source,
+            rule_device: self.log.rule_device.clone(),
+            line,
+            stack,
+        };
         self.services.logs.push(&self.tenant, entry);
     }
 }

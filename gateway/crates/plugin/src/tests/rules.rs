@@ -68,6 +68,8 @@ async fn decisions_are_limited_and_errors_cause_no_quarantine() {
     ] {
         let fault = decide(code).await.unwrap_err().to_string();
         assert!(fault.contains(expected), "{code}: {fault}");
+        let logged = plugins.recent_log(instance.tenant(), "script", 0).entries.pop().unwrap();
+        assert_eq!(logged.rule_device.as_deref(), Some("plug"), "{code}");
     }
     let decision = decide("Array(64).fill(`${context.device} ${context.changed} ${context.localTime.hour}`)").await;
     assert_eq!(decision.unwrap().actions, vec![ChosenAction { name: "plug t 6".into(), value: None }; 64]);

@@ -107,7 +107,7 @@ async fn get(
 fn render(app: &AdminState, viewer: &Principal, recent: RecentLog) -> PluginLog {
     let mut log = PluginLog { lines: Vec::new(), dropped: recent.dropped, hidden: 0, last: recent.last_number };
     let mut origins: HashMap<(World, u64), Option<UsingItem>> = HashMap::new();
-    for LogEntry { number, time_ms, plugin, world, user, source, line, stack } in recent.entries {
+    for LogEntry { number, time_ms, plugin, world, user, source, rule_device, line, stack } in recent.entries {
         let source = source.map(|source| source.to_string());
         let origin = origins.entry((world, user)).or_insert_with(|| visible_origin(app, viewer, world, user));
         let Some(mut used_by) = origin.clone() else {
@@ -118,7 +118,7 @@ fn render(app: &AdminState, viewer: &Principal, recent: RecentLog) -> PluginLog 
             // Rules have no id. The source of a call is the rule's name.
             World::Rule => {
                 used_by.name = source;
-                None
+                rule_device.map(String::from)
             }
             World::Decoder | World::Driver => source,
             _ => source.map(|source| app.inventory.external_id(&viewer.tenant, &source).unwrap_or(source)),
