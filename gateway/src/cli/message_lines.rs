@@ -69,9 +69,10 @@ fn summarize(device: &str, api: &str, frame: &ParsedFrame<'_>) -> String {
         let encoding = if frame.base64 { "base64:" } else { "" };
         format!("{api} {} {encoding}{}", frame.action, frame.body)
     });
+    let late = if frame.is_late { "  (late)" } else { "" };
     match body["time"].as_str() {
-        Some(time) => format!("{time}  {device}  {content}"),
-        None => format!("{device}  {content}"),
+        Some(time) => format!("{time}  {device}  {content}{late}"),
+        None => format!("{device}  {content}{late}"),
     }
 }
 
@@ -94,5 +95,16 @@ fn describe_text(api: &str, body: &Value) -> Option<String> {
         "events" => Some(format!("event {kind}: {text}")),
         "alarms" => Some(format!("alarm {} {} {kind}: {text}", body["severity"].as_str()?, body["status"].as_str()?)),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_result_is_marked() {
+        let frame = ParsedFrame::parse("a1\n/t/events/1\nCREATE\nlate:true\n\n21");
+        assert_eq!(summarize("pump", "events", &frame), "pump  events CREATE 21  (late)");
     }
 }

@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use futures_util::{SinkExt, StreamExt};
 use rumqttc_v4::Publish;
 use serde_json::{Value, json};
-use tidegate_base::notification_frame::BASE64_HEADER;
+use tidegate_base::notification_frame::{BASE64_HEADER, LATE_HEADER};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Interval, interval, timeout};
 use tokio_tungstenite::tungstenite::Message;
@@ -205,6 +205,8 @@ pub(crate) struct ParsedFrame<'a> {
     pub(crate) body: &'a str,
     /// Whether the body is Base64-encoded binary data.
     pub(crate) base64: bool,
+    /// Whether the message was set aside, and follows later ones of its source.
+    pub(crate) is_late: bool,
     /// The value of the `message-id` header.
     pub(crate) message_id: Option<u64>,
 }
@@ -218,20 +220,24 @@ impl<'a> ParsedFrame<'a> {
         let ack = next_line();
         let description = next_line();
         let action = next_line();
-        let (mut base64, mut message_id) = (false, None);
+        let mut base64 = false;
+        let mut is_late = false;
+        let mut message_id = None;
         for line in lines {
             base64 |= line == BASE64_HEADER;
+            is_late |= line == LATE_HEADER;
             message_id = message_id.or_else(|| line.strip_prefix("message-id:")?.trim().parse().ok());
         }
-        Self { ack, description, action, body, base64, message_id }
+        Self { ack, description, action, body, base64, is_late, message_id }
     }
 
-    /// Formats description, action and body as one line. A missing part is `-`, and a binary body has the prefix
-    /// `base64:`.
+    /// Formats description, action and body as one line. A missing part is `-`, a binary body has the prefix
+    /// `base64:`, and the action of a late result has the suffix `,late`.
     pub(crate) fn to_line(&self) -> String {
         let part = |text: &str| if text.is_empty() { "-".to_owned() } else { text.replace(['\n', '\r'], " ") };
         let prefix = if self.base64 { "base64:" } else { "" };
-        let line = format!("{} {} {prefix}{}", part(self.description), part(self.action), part(self.body));
+        let late = if self.is_late { ",late" } else { "" };
+        let line = format!("{} {}{late} {prefix}{}", part(self.description), part(self.action), part(self.body));
         format!("{}\n", escape_line(&line))
     }
 }
@@ -305,6 +311,7 @@ mod tests {
             ("a1\n/edge/new/1\nMOVE\n\nx\ny\r\n\nz", "a1", "/edge/new/1 MOVE x y   z\n"),
             ("a1\n\nbody", "a1", "- - body\n"),
             ("a1\n/t/a/1\nCREATE\ncontent-transfer-encoding:base64\n\n//4=", "a1", "/t/a/1 CREATE base64://4=\n"),
+            ("a1\n/t/a/1\nCREATE\nlate:true\n\n{}", "a1", "/t/a/1 CREATE,late {}\n"),
             ("a1", "a1", "- - -\n"),
             ("", "", "- - -\n"),
         ] {
