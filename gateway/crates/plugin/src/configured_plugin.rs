@@ -491,6 +491,20 @@ impl InstanceKey {
         }
     }
 
+    /// Makes `uses` slow if the plugin takes long to start, because a quick use would start it on the threads of the
+    /// others. One measurement may be an outlier, so both the validation and the latest start must have been slow.
+    pub(super) fn mark_slow_if_slow_to_start<'a>(
+        &self,
+        was_latest_start_slow: bool,
+        uses: impl IntoIterator<Item = &'a Arc<PluginUse>>,
+    ) {
+        if self.is_slow_to_configure && was_latest_start_slow {
+            for plugin_use in uses {
+                plugin_use.pace.mark_slow(Instant::now());
+            }
+        }
+    }
+
     /// The identity of this plugin and its settings in `item`.
     pub(super) fn use_key(&self, item: UseItem) -> UseKey {
         UseKey { item, ..self.plugin_use.key().clone() }

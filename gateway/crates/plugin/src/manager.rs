@@ -344,10 +344,7 @@ impl Plugins {
             key.takes_batches = properties.takes_batches;
             key.is_cacheable = properties.is_cacheable;
             key.is_slow_to_configure = properties.is_slow_to_configure;
-            if key.is_slow_to_configure {
-                // The first message has to wait for an instance.
-                key.plugin_use.pace.mark_slow(Instant::now());
-            }
+            key.mark_slow_if_slow_to_start(properties.is_slow_to_configure, [&key.plugin_use]);
             key.source_key = properties.source_key;
             key.commands = properties.commands;
             key.memory_need = properties.memory;

@@ -247,12 +247,8 @@ impl Worker {
             let mut results = self.caller.call_with_retry::<C>(instance, &mut live, &next, call_stopwatch, deadline);
             let now = Instant::now();
             let called = &next.messages()[..results.len().max(1)];
-            // A quick use would start a new instance on the threads of the others. One measurement may be an outlier.
-            if instance.0.is_slow_to_configure && live.as_ref().is_some_and(|live| live.is_slow_to_configure) {
-                for plugin_use in instance.by_uses(called).flat_map(|(_, uses)| uses) {
-                    plugin_use.pace.mark_slow(now);
-                }
-            }
+            let was_start_slow = live.as_ref().is_some_and(|live| live.is_slow_to_configure);
+            instance.0.mark_slow_if_slow_to_start(was_start_slow, instance.by_uses(called).flat_map(|(_, uses)| uses));
             *needs_fresh_instance = live.is_none() && results.last().is_none_or(Result::is_ok);
             // The time of a message that has no result yet must not count for the uses of the others.
             if !*needs_fresh_instance {
