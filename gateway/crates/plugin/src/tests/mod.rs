@@ -33,7 +33,6 @@ use tidegate_base::generated_docs::repository_root;
 use tidegate_base::message::{Action, ApiName, Message, Tenant};
 
 use super::loading::compiler::Compiler;
-use super::manager::MAX_SCRIPT_BYTES;
 use super::state_store::MemoryStore;
 use super::*;
 
