@@ -445,11 +445,11 @@ impl PluginInstance {
     }
 
     /// Whether the live instance moves with its use to another thread, because a new one would have lost its state or a
-    /// script's global variables. A decoder has a copy on each thread instead.
+    /// script's global variables. Any script may have those, also if its text does not show it. A decoder has a copy on
+    /// each thread instead.
     pub(super) fn follows_its_use(&self) -> bool {
         let plugin = self.plugin();
-        let has_variables = plugin.0.script_module().is_some_and(|script| script.changes_variables);
-        self.keeps_state() || (has_variables && !plugin.world().decodes())
+        self.keeps_state() || (plugin.0.script_module().is_some() && !plugin.world().decodes())
     }
 }
 

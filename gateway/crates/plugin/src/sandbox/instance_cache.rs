@@ -41,7 +41,7 @@ pub(crate) struct StatefulLimit {
     max: usize,
     /// What all [`StatefulLoan`]s add to `max`.
     lent: AtomicUsize,
-    /// The caches of all threads, one of which may have the instance of a given use.
+    /// The caches of all threads for live messages, one of which may have the instance of a given use.
     caches: Mutex<Vec<Weak<Mutex<CachedInstances>>>>,
 }
 
@@ -114,6 +114,8 @@ pub(crate) struct InstanceCache {
     instances: Arc<Mutex<CachedInstances>>,
     stateful_limit: Arc<StatefulLimit>,
     budget: MemoryBudget,
+    /// The trial thread exchanges no instances with the others, so that a trial cannot change a live one.
+    is_for_trials: bool,
 }
 
 impl InstanceCache {
@@ -122,19 +124,22 @@ impl InstanceCache {
         idle_timeout: Duration,
         stateful_limit: Arc<StatefulLimit>,
         budget: &MemoryBudget,
+        is_for_trials: bool,
     ) -> Self {
         let instances = Arc::new(Mutex::new(CachedInstances::new(capacity, idle_timeout, stateful_limit.clone())));
         let weak = Arc::downgrade(&instances);
-        stateful_limit.caches.lock().push(weak.clone());
+        if !is_for_trials {
+            stateful_limit.caches.lock().push(weak.clone());
+        }
         budget.register(weak);
-        Self { instances, stateful_limit, budget: budget.clone() }
+        Self { instances, stateful_limit, budget: budget.clone(), is_for_trials }
     }
 
     /// Removes an instance from the cache for a call. One that [follows its use](PluginInstance::follows_its_use) may
     /// come from the cache of another thread.
     pub(crate) fn take(&mut self, instance: &PluginInstance) -> Option<LiveInstance> {
         let own = self.instances.lock().take(instance);
-        if own.is_some() || !instance.follows_its_use() {
+        if own.is_some() || self.is_for_trials || !instance.follows_its_use() {
             return own;
         }
         let caches: Vec<_> = self.stateful_limit.caches.lock().iter().filter_map(Weak::upgrade).collect();

@@ -76,6 +76,18 @@ async fn decisions_are_limited_and_errors_cause_no_quarantine() {
 }
 
 #[tokio::test]
+async fn a_trial_does_not_share_the_global_variables_of_a_live_rule() {
+    let plugins = start(&PluginLimits::default());
+    let instance = evaluating_rule(&plugins).await;
+    for (mode, calls) in [(RuleMode::Live, "1"), (RuleMode::Trial, "1"), (RuleMode::Live, "2"), (RuleMode::Trial, "2")]
+    {
+        let counting = with_code("a", "[String(globalThis.calls = (globalThis.calls ?? 0) + 1)]");
+        let decision = plugins.decide(&instance, mode, counting).await.unwrap();
+        assert_eq!(decision.actions[0].name, calls, "{mode:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_rule_is_still_called_after_timeouts_which_do_not_count_in_trials() {
     let plugins = start(&PluginLimits { quarantine_faults: 1, quarantine_seconds: 1, ..PluginLimits::default() });
     let instance = evaluating_rule(&plugins).await;

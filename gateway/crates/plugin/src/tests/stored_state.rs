@@ -28,10 +28,16 @@ async fn the_time_limit_is_for_one_message() {
 #[tokio::test]
 async fn a_script_keeps_its_global_variables_when_its_use_becomes_slow() {
     let plugins = start(&quick_limits());
-    let filter = script_filter(&plugins, "let calls = 0; export default () => ++calls > 1").await;
-    assert_eq!(run_filter(&plugins, &filter, messages(1)).await, [Ok(false)]);
-    filter.plugin_use().pace.mark_slow(std::time::Instant::now());
-    assert_eq!(run_filter(&plugins, &filter, messages(1)).await, [Ok(true)]);
+    for text in [
+        "let calls = 0; export default () => ++calls > 1",
+        // `changes_module_variables` does not see this change.
+        "const box = { calls: 0 }; export default () => { const alias = box; return ++alias.calls > 1 }",
+    ] {
+        let filter = script_filter(&plugins, text).await;
+        assert_eq!(run_filter(&plugins, &filter, messages(1)).await, [Ok(false)], "{text}");
+        filter.plugin_use().pace.mark_slow(std::time::Instant::now());
+        assert_eq!(run_filter(&plugins, &filter, messages(1)).await, [Ok(true)], "{text}");
+    }
 }
 
 #[tokio::test]

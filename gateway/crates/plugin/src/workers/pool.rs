@@ -83,13 +83,14 @@ impl WorkerPool {
         let mut threads = Vec::new();
         let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let assignable_workers = (cores - 1).max(1);
-        let mut spawn_worker = |name, work: fn(Worker, &WorkerQueue, Receiver<WorkerCommand>)| {
+        let mut spawn_worker = |name, is_for_trials, work: fn(Worker, &WorkerQueue, Receiver<WorkerCommand>)| {
             let capacity = NonZeroUsize::new(limits.instances / assignable_workers).unwrap_or(NonZeroUsize::MIN);
             let cache = InstanceCache::new(
                 capacity,
                 limits.idle_timeout(),
                 Arc::clone(&caller.stateful_limit),
                 &caller.services.memory,
+                is_for_trials,
             );
             let worker = Worker { caller: Arc::clone(&caller), cache };
             let (queue, inbox) = WorkerQueue::new(limits.queue_length.clamp(1, MAX_QUEUE_LENGTH));
@@ -105,11 +106,13 @@ impl WorkerPool {
         let queues = (0..2 * cores).map(|number| {
             spawn_worker(
                 format!("tidegate-wasm-{number}"),
+                false,
                 if number < cores { Worker::run_quick_uses } else { Worker::run },
             )
         });
         let queues = queues.collect::<Result<_, _>>().map_err(start_error)?;
-        let trial_queue = spawn_worker("tidegate-trials".into(), Worker::run_at_low_priority).map_err(start_error)?;
+        let trial_queue =
+            spawn_worker("tidegate-trials".into(), true, Worker::run_at_low_priority).map_err(start_error)?;
         Ok(Self {
             caller,
             queues,
