@@ -103,7 +103,7 @@ fn expected(vector: &ApiAndBodies) -> Result<Bytes, PluginFault> {
 
 #[tokio::test]
 async fn long_batches_keep_their_order() {
-    let plugins = start(&PluginLimits::default());
+    let plugins = start(&default_limits());
     let a = instance(&plugins, FILTER, "'a'").await;
     let b = instance(&plugins, FILTER, "'b'").await;
     let large = format!(r#"{{"x":"{}"}}"#, "x".repeat(100_000));
@@ -119,7 +119,7 @@ async fn long_batches_keep_their_order() {
 
 #[tokio::test]
 async fn cached_verdicts_need_no_call() {
-    let plugins = start(&PluginLimits::default());
+    let plugins = start(&default_limits());
     let a = instance(&plugins, FILTER, "'a'").await;
     assert_eq!(
         run_filter_cached(&plugins, &a, messages_of_types(["a", "b", ""])).await,
@@ -142,7 +142,7 @@ async fn cached_verdicts_need_no_call() {
 // A tenant may have a type filter for each of its subscriptions.
 #[tokio::test]
 async fn each_filter_is_called_once_per_kind() {
-    let plugins = start(&PluginLimits { instances: 4, ..PluginLimits::default() });
+    let plugins = start(&PluginLimits { instances: 4, ..default_limits() });
     let mut filters = Vec::new();
     for number in 0..200 {
         filters.push(instance(&plugins, FILTER, &format!("'t{number}'")).await);
@@ -164,7 +164,7 @@ async fn each_filter_is_called_once_per_kind() {
 #[tokio::test]
 async fn cache_keeps_instances_when_over_capacity() {
     let workers = std::thread::available_parallelism().map_or(1, |cores| (cores.get() - 1).max(1));
-    let plugins = start(&PluginLimits { instances: 40 * workers, ..PluginLimits::default() });
+    let plugins = start(&PluginLimits { instances: 40 * workers, ..default_limits() });
     let mut filters = Vec::new();
     for number in 0..44 * workers {
         filters.push(instance(&plugins, FILTER, &format!("'t{number}'")).await);
@@ -184,7 +184,7 @@ async fn cache_keeps_instances_when_over_capacity() {
 
 #[tokio::test]
 async fn cached_verdicts_equal_direct_verdicts() {
-    let plugins = start(&PluginLimits::default());
+    let plugins = start(&default_limits());
     for settings in ["'a'", "'a' or 'b'"] {
         let filter = instance(&plugins, FILTER, settings).await;
         for round in 0..40 {
@@ -198,7 +198,7 @@ async fn cached_verdicts_equal_direct_verdicts() {
 
 #[tokio::test]
 async fn invalid_settings_are_rejected() {
-    let plugins = start(&PluginLimits { settings_bytes: 100, ..PluginLimits::default() });
+    let plugins = start(&PluginLimits { settings_bytes: 100, ..default_limits() });
     for (settings, reason) in [
         ("'a", "typeFilter: the quote at character 1 is never closed"),
         (&*"a".repeat(101), "the settings are longer than 100 bytes"),
@@ -218,7 +218,7 @@ async fn invalid_settings_are_rejected() {
 async fn second_start_compiles_nothing() {
     let dir = TempDir::new().unwrap();
     let cache = dir.path().join("compiled");
-    let restart = || Plugins::start(&quick_limits(), &Compiler::InProcess, &cache, None).unwrap().compiled_count();
+    let restart = || Plugins::start(&small_limits(), &Compiler::InProcess, &cache, None).unwrap().compiled_count();
     assert_eq!((restart(), restart()), (2, 0));
 
     let files: Vec<PathBuf> = fs::read_dir(&cache).unwrap().map(|entry| entry.unwrap().path()).collect();
@@ -239,7 +239,7 @@ async fn second_start_compiles_nothing() {
 #[tokio::test]
 async fn cached_built_in_plugin_is_not_decompressed() {
     let dir = TempDir::new().unwrap();
-    let plugins = Plugins::start(&quick_limits(), &Compiler::InProcess, dir.path(), None).unwrap();
+    let plugins = Plugins::start(&small_limits(), &Compiler::InProcess, dir.path(), None).unwrap();
     let loader = &plugins.0.loader;
     let id = PluginId::built_in(FILTER.name());
     let unreadable = || WasmSource::Embedded { name: FILTER.name(), gzip: b"not gzip" };
@@ -260,14 +260,14 @@ async fn plugins_run_without_a_cache_directory() {
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("file");
     fs::write(&file, "").unwrap();
-    let plugins = Plugins::start(&quick_limits(), &Compiler::InProcess, &file.join("cache"), None).unwrap();
+    let plugins = Plugins::start(&small_limits(), &Compiler::InProcess, &file.join("cache"), None).unwrap();
     let filter = instance(&plugins, FILTER, "'a'").await;
     assert_eq!(run_filter(&plugins, &filter, messages(1)).await, [Ok(true)]);
 }
 
 #[tokio::test]
 async fn built_in_plugins_are_found_by_name() {
-    let plugins = start(&quick_limits());
+    let plugins = start(&small_limits());
     for plugin in BuiltInPlugin::ALL {
         assert_eq!(&plugins.load_built_in(plugin.name()).await.unwrap().unwrap(), plugins.built_in(plugin));
     }
@@ -275,7 +275,7 @@ async fn built_in_plugins_are_found_by_name() {
 }
 
 fn interpreted() -> PluginLimits {
-    PluginLimits { engine: PluginEngine::Pulley, ..PluginLimits::default() }
+    PluginLimits { engine: PluginEngine::Pulley, ..default_limits() }
 }
 
 #[tokio::test]
@@ -297,7 +297,7 @@ async fn interpreter_gives_the_same_results() {
 fn native_and_interpreted_code_are_cached_separately() {
     let dir = TempDir::new().unwrap();
     let compiled = |engine| {
-        let limits = PluginLimits { engine, ..quick_limits() };
+        let limits = PluginLimits { engine, ..small_limits() };
         Plugins::start(&limits, &Compiler::InProcess, dir.path(), None).unwrap().compiled_count()
     };
     let [pulley, cranelift] = [PluginEngine::Pulley, PluginEngine::Cranelift];

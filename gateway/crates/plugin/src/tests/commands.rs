@@ -39,7 +39,7 @@ fn request(code: &str) -> EncodeRequest {
 
 #[tokio::test]
 async fn configuration_declares_a_limited_number_of_topics() {
-    let (plugins, instance) = start_codec(&PluginLimits::default()).await;
+    let (plugins, instance) = start_codec(&default_limits()).await;
     assert_eq!(instance.command_topics(), ["down/+"]);
     assert!(matches!(instance.default_settables(), [Settable { kind: SettableKind::Button, at_most_once: true, .. }]));
     let with_topics = async |topics: Vec<String>| {
@@ -54,7 +54,7 @@ async fn configuration_declares_a_limited_number_of_topics() {
 
 #[tokio::test]
 async fn reports_beyond_the_limits_give_notices_and_those_of_a_failed_message_are_discarded() {
-    let (plugins, instance) = start_codec(&PluginLimits::default()).await;
+    let (plugins, instance) = start_codec(&default_limits()).await;
     let report =
         "context.declareCommands('plug', {address: 'hall'}); context.acknowledge('plug', 7, {failure: 'busy'});";
     let outcome = decode(&plugins, &instance, &report.repeat(65)).await.unwrap();
@@ -77,7 +77,7 @@ async fn reports_beyond_the_limits_give_notices_and_those_of_a_failed_message_ar
 
 #[tokio::test]
 async fn a_command_that_cannot_be_encoded_fails_alone() {
-    let (plugins, instance) = start_codec(&PluginLimits::default()).await;
+    let (plugins, instance) = start_codec(&PluginLimits { call_ms: 50, ..default_limits() }).await;
     let echo = "[command.id, command.externalId, command.name, +command.deadline].join()";
     let codes = [echo, "throw new Error('too hot')", "for (;;);", "new Uint8Array(16384)", echo];
     let results = plugins.encode(&instance, codes.map(request).into()).await;
@@ -90,7 +90,8 @@ async fn a_command_that_cannot_be_encoded_fails_alone() {
 
 #[tokio::test]
 async fn an_encoder_that_hangs_gives_up_on_its_batch_and_still_decodes() {
-    let (plugins, instance) = start_codec(&PluginLimits { quarantine_faults: 2, ..PluginLimits::default() }).await;
+    let (plugins, instance) =
+        start_codec(&PluginLimits { call_ms: 50, quarantine_faults: 2, ..default_limits() }).await;
     decode(&plugins, &instance, "").await.unwrap();
     let results = plugins.encode(&instance, vec![request("for (;;);"); 100]).await;
     assert_eq!(results, vec![Err(PluginFault::Deadline); 100]);
@@ -100,7 +101,7 @@ async fn an_encoder_that_hangs_gives_up_on_its_batch_and_still_decodes() {
 
 #[tokio::test]
 async fn timer_is_started_only_by_an_encoder_that_reads_the_request() {
-    let (plugins, script) = start_codec(&PluginLimits::default()).await;
+    let (plugins, script) = start_codec(&default_limits()).await;
     let timers = [Some(TimerRequest::Start { duration_ms: 60_000 }), Some(TimerRequest::Cancel), None];
     let results = plugins.encode(&script, timers.map(|timer| EncodeRequest { timer, ..request("'on'") }).into()).await;
     assert!(results[0].as_ref().is_err_and(|fault| fault.to_string().contains("cannot start the device's timer")));

@@ -11,7 +11,7 @@ use crate::sandbox::bindings::driver::tidegate::plugin::secrets::Host as _;
 
 /// The host of an instance that belongs to no input.
 async fn host() -> HostState {
-    let limits = quick_limits();
+    let limits = small_limits();
     let plugin = Plugin::loading(PluginId::built_in("driver"), World::Driver);
     let instance = configure(&start(&limits), &plugin, "{}").await;
     HostState::new(&instance, &limits, &Arc::default())

@@ -10,8 +10,7 @@ struct Decoder(Plugins, PluginInstance);
 
 impl Decoder {
     async fn start(format: &str) -> Self {
-        // The host's side of a call is slow without optimization.
-        let plugins = start(&PluginLimits { call_ms: 10_000, ..PluginLimits::default() });
+        let plugins = start(&default_limits());
         let plugin = plugins.load_built_in("discovery").await.unwrap().unwrap();
         let instance = configure(&plugins, &plugin, &json!({"format": format}).to_string()).await;
         Self(plugins, instance)
@@ -131,7 +130,7 @@ async fn announced_and_described_values_get_their_facts() {
 
 #[tokio::test]
 async fn unavailable_values_share_the_limit_of_the_others() {
-    let plugins = start(&PluginLimits { call_ms: 10_000, ..PluginLimits::default() });
+    let plugins = start(&default_limits());
     let plugin = plugins.load_built_in("json").await.unwrap().unwrap();
     let instance = configure(&plugins, &plugin, r#"{"device":"d"}"#).await;
     let payload = json!({"a": vec![Value::Null; 1000], "mode": "eco"}).to_string();

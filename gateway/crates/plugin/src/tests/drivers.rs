@@ -29,7 +29,8 @@ async fn receive(driver: &mut LiveDriver, text: &'static str) -> Result<DriverSt
 
 #[tokio::test]
 async fn a_fault_ends_only_its_own_instance() {
-    let (plugins, instance) = hostile_driver(&PluginLimits { quarantine_faults: 1, ..quick_limits() }).await;
+    let (plugins, instance) =
+        hostile_driver(&PluginLimits { call_ms: SHORT_CALL_MS, quarantine_faults: 1, ..small_limits() }).await;
     let mut neighbour = plugins.start_driver(&instance).await.unwrap();
     let faults = [
         ("loop", "time limit"),
@@ -65,7 +66,7 @@ async fn a_fault_ends_only_its_own_instance() {
 
 #[tokio::test]
 async fn instances_are_neither_shared_nor_evicted() {
-    let (plugins, instance) = hostile_driver(&PluginLimits { instances: 1, idle_seconds: 0, ..quick_limits() }).await;
+    let (plugins, instance) = hostile_driver(&PluginLimits { instances: 1, idle_seconds: 0, ..small_limits() }).await;
     let mut drivers = start_drivers(&plugins, &instance, 120).await;
     for calls in 1..=3 {
         for driver in &mut drivers {
@@ -80,7 +81,7 @@ async fn instances_are_neither_shared_nor_evicted() {
 
 #[tokio::test]
 async fn problems_and_settings_are_limited() {
-    let (plugins, instance) = hostile_driver(&quick_limits()).await;
+    let (plugins, instance) = hostile_driver(&small_limits()).await;
     let mut driver = plugins.start_driver(&instance).await.unwrap();
     let problems = receive(&mut driver, "problems").await.unwrap().problems.unwrap();
     assert_eq!(problems[0], "€".repeat(170));
@@ -94,7 +95,7 @@ async fn problems_and_settings_are_limited() {
 
 #[tokio::test]
 async fn commands_of_a_driver_are_sent_at_most_once() {
-    let plugins = start(&PluginLimits::default());
+    let plugins = start(&default_limits());
     let text = "export function onLine() {}\nexport function onCommand() {}\n\
                 export const commands = { limit: { type: 'number' } };";
     let instance = configure(&plugins, &script(&plugins, World::Driver, text).await.unwrap(), "{}").await;
@@ -120,7 +121,8 @@ fn block_worker(plugins: &Plugins, instance: &PluginInstance, kind: JobKind) -> 
 
 #[tokio::test]
 async fn a_fault_in_a_poll_batch_fails_no_other_call() {
-    let (plugins, instance) = hostile_driver(&PluginLimits { queue_length: 1, ..quick_limits() }).await;
+    let (plugins, instance) =
+        hostile_driver(&PluginLimits { call_ms: SHORT_CALL_MS, queue_length: 1, ..small_limits() }).await;
     let texts = ["", "loop", "", "trap", "", "memory", ""];
     let mut drivers = start_drivers(&plugins, &instance, texts.len()).await;
     let (release, _blocker) = block_worker(&plugins, &instance, JobKind::Ordinary);
@@ -138,7 +140,7 @@ async fn a_fault_in_a_poll_batch_fails_no_other_call() {
 
 #[tokio::test]
 async fn commands_and_serial_lines_overtake_waiting_polls() {
-    let (plugins, instance) = hostile_driver(&quick_limits()).await;
+    let (plugins, instance) = hostile_driver(&small_limits()).await;
     let [polled, commanded, serial] = &mut start_drivers(&plugins, &instance, 3).await[..] else { panic!() };
     serial.handle(DriverEvent::Opened { baud: Some(9600) }, 0, Vec::new()).await.unwrap();
     let running = Arc::new(Barrier::new(2));
@@ -161,7 +163,7 @@ async fn commands_and_serial_lines_overtake_waiting_polls() {
 
 #[tokio::test]
 async fn stopping_fails_the_polls_that_wait_or_come_later() {
-    let (plugins, instance) = hostile_driver(&quick_limits()).await;
+    let (plugins, instance) = hostile_driver(&small_limits()).await;
     let [early, late] = &mut start_drivers(&plugins, &instance, 2).await[..] else { panic!() };
     let _blocker = queue(plugins.0.pool.run_on_own_worker(&instance, |worker, _| {
         while !worker.caller.stopped.load(Ordering::Relaxed) {

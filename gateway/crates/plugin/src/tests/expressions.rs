@@ -40,7 +40,7 @@ async fn evaluate_for(
 
 #[tokio::test]
 async fn many_expressions_share_an_instance_and_keep_the_order_of_their_rows() {
-    let plugins = start(&PluginLimits::default());
+    let plugins = start(&default_limits());
     assert_eq!(evaluate(&plugins, &[]).await, []);
     assert_eq!(plugins.live_instances(), 0);
     for count in [3, 100] {
@@ -61,7 +61,7 @@ async fn many_expressions_share_an_instance_and_keep_the_order_of_their_rows() {
 
 #[tokio::test]
 async fn all_kinds_of_values_pass_and_an_exception_affects_only_its_row() {
-    let plugins = start(&PluginLimits::default());
+    let plugins = start(&default_limits());
     let choose = Expression::new("on ? a : b.toUpperCase()", &["on", "a", "b"]);
     let mut batch = ExpressionBatch::default();
     batch.push(&choose, &[OnOff(false), Number(1.0), Number(2.0)]);
@@ -75,7 +75,12 @@ async fn all_kinds_of_values_pass_and_an_exception_affects_only_its_row() {
 
 #[tokio::test]
 async fn an_expression_that_exceeds_a_limit_is_suspended_alone_and_for_one_source() {
-    let plugins = start(&PluginLimits { quarantine_faults: 1, quarantine_seconds: 3600, ..PluginLimits::default() });
+    let plugins = start(&PluginLimits {
+        call_ms: SHORT_CALL_MS,
+        quarantine_faults: 1,
+        quarantine_seconds: 3600,
+        ..default_limits()
+    });
     let [before, slow, greedy, after] = ["t + 1", EXPONENTIAL, "'x'.repeat(t).length", "t + 2"].map(over_t);
     let expected = [Ok(Number(2.0)), Err(PluginFault::Stopped), Err(PluginFault::Stopped), Ok(Number(3.0))];
     assert_eq!(evaluate(&plugins, &[(&before, 1.0), (&slow, 60.0), (&greedy, 1e8), (&after, 1.0)]).await, expected);
@@ -90,7 +95,7 @@ async fn an_expression_that_exceeds_a_limit_is_suspended_alone_and_for_one_sourc
 
 #[tokio::test]
 async fn a_suspension_ends_by_itself() {
-    let plugins = start(&PluginLimits { quarantine_seconds: 0, ..PluginLimits::default() });
+    let plugins = start(&PluginLimits { call_ms: SHORT_CALL_MS, quarantine_seconds: 0, ..default_limits() });
     let slow = over_t(EXPONENTIAL);
     assert_eq!(evaluate_for(&plugins, "a", &slow, 60.0).await, Err(PluginFault::Deadline));
     assert_eq!(evaluate_for(&plugins, "a", &slow, 1.0).await, Ok(Number(0.0)));
@@ -98,7 +103,7 @@ async fn a_suspension_ends_by_itself() {
 
 #[tokio::test]
 async fn rows_that_exceed_the_time_limit_only_together_all_succeed() {
-    let plugins = start(&PluginLimits::default());
+    let plugins = start(&PluginLimits { call_ms: 50, ..default_limits() });
     let results = evaluate_in(&plugins, "t1", RuleMode::Trial, &[(&over_t(EXPONENTIAL), 10.0); 500]).await;
     assert_eq!(results, vec![Ok(Number(0.0)); 500]);
 }
@@ -106,7 +111,7 @@ async fn rows_that_exceed_the_time_limit_only_together_all_succeed() {
 #[tokio::test]
 async fn a_slow_expression_is_found_among_others_within_its_first_batch() {
     // With this limit, all rows would fit in one call.
-    let plugins = start(&PluginLimits { call_ms: 4_000, ..PluginLimits::default() });
+    let plugins = start(&PluginLimits { call_ms: 4_000, ..default_limits() });
     let [quick, slow] = ["t + 1", EXPONENTIAL].map(over_t);
     let results = evaluate(&plugins, &[[(&slow, 18.0), (&quick, 1.0)]; 40].concat()).await;
     assert!(slow.is_slow() && !quick.is_slow());
@@ -119,7 +124,7 @@ async fn a_slow_expression_is_found_among_others_within_its_first_batch() {
 
 #[tokio::test]
 async fn a_check_finds_mistakes_without_running_anything() {
-    let plugins = start(&PluginLimits::default());
+    let plugins = start(&default_limits());
     let sources = ["'x'.repeat(1e9).length", "level > > 3", "1 + levle"];
     let expressions = sources.map(|source| Expression::new(source, &["level"]));
     let results = plugins.check_expressions(&"t1".into(), &expressions).await;
@@ -130,7 +135,7 @@ async fn a_check_finds_mistakes_without_running_anything() {
 
 #[tokio::test]
 async fn each_rule_has_the_cost_and_the_faults_of_its_expressions() {
-    let plugins = start(&PluginLimits::default());
+    let plugins = start(&default_limits());
     let tenant = "t1".into();
     let rules = [("bad", Expression::new("t.a.b", &["t"])), ("good", Expression::new("t > 1", &["t"]))];
     let mut batch = ExpressionBatch::default();

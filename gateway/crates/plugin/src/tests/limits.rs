@@ -6,7 +6,7 @@ use super::*;
 
 #[tokio::test]
 async fn endless_loop_hits_the_deadline() {
-    let plugins = start_with_replacement(&quick_limits(), FILTER, "loop");
+    let plugins = start_with_replacement(&PluginLimits { call_ms: 50, ..small_limits() }, FILTER, "loop");
     let instance = instance(&plugins, FILTER, "").await;
     let started = Instant::now();
     assert_eq!(run_filter(&plugins, &instance, messages(4)).await, vec![Err(PluginFault::Deadline); 4]);
@@ -20,14 +20,14 @@ async fn endless_loop_hits_the_deadline() {
 
 #[tokio::test]
 async fn memory_has_a_limit() {
-    let plugins = start_with_replacement(&PluginLimits { call_ms: 2000, ..quick_limits() }, FILTER, "memory");
+    let plugins = start_with_replacement(&small_limits(), FILTER, "memory");
     let instance = instance(&plugins, FILTER, "").await;
     assert_eq!(run_filter(&plugins, &instance, messages(2)).await, vec![Err(PluginFault::Memory); 2]);
 }
 
 #[tokio::test]
 async fn wrong_number_of_results_is_a_fault() {
-    let plugins = start_with_replacement(&quick_limits(), FILTER, "wrong-length");
+    let plugins = start_with_replacement(&small_limits(), FILTER, "wrong-length");
     let instance = instance(&plugins, FILTER, "").await;
     let expected = PluginFault::WrongLength { messages: 1, results: 0 };
     assert_eq!(run_filter(&plugins, &instance, messages(3)).await, vec![Err(expected); 3]);
@@ -35,19 +35,19 @@ async fn wrong_number_of_results_is_a_fault() {
 
 #[tokio::test]
 async fn retries_hide_an_occasional_trap() {
-    let third = start_with_replacement(&quick_limits(), FILTER, "trap-third");
+    let third = start_with_replacement(&small_limits(), FILTER, "trap-third");
     let filter = instance(&third, FILTER, "").await;
     for count in [1, 1, 1, 9, 2] {
         assert_eq!(run_filter(&third, &filter, messages(count)).await, vec![Ok(true); count]);
     }
-    let third = start_with_replacement(&quick_limits(), TRANSFORM, "shape-trap-third");
+    let third = start_with_replacement(&small_limits(), TRANSFORM, "shape-trap-third");
     let transform = instance(&third, TRANSFORM, "").await;
     assert!(run_transform(&third, &transform, messages(9)).await.iter().all(Result::is_ok));
 }
 
 #[tokio::test]
 async fn only_offending_messages_get_a_fault() {
-    let plugins = start(&PluginLimits { copy_bytes: 8 << 10, ..quick_limits() });
+    let plugins = start(&PluginLimits { copy_bytes: 8 << 10, ..small_limits() });
     let transform = instance(&plugins, TRANSFORM, r#"["f"]"#).await;
     let large = format!(r#"{{"id":"1","f":"{}"}}"#, "x".repeat(9 << 10));
     let batch = (0..30).map(|i| message("", if i % 3 == 2 { &large } else { r#"{"id":"1","f":7,"g":8}"# })).collect();
@@ -64,7 +64,7 @@ async fn only_offending_messages_get_a_fault() {
 
 #[tokio::test]
 async fn transform_may_return_non_json() {
-    let plugins = start_with_replacement(&quick_limits(), TRANSFORM, "garbage");
+    let plugins = start_with_replacement(&small_limits(), TRANSFORM, "garbage");
     let transform = instance(&plugins, TRANSFORM, "").await;
     let results = run_transform(&plugins, &transform, messages(3)).await;
     assert_eq!(results, vec![Ok(Bytes::from_static(b"\xff\xfe\n\n{\"not\": JSON\r\n\0")); 3]);
@@ -72,10 +72,10 @@ async fn transform_may_return_non_json() {
 
 #[tokio::test]
 async fn huge_bodies_are_faults() {
-    let small = start_with_replacement(&PluginLimits { call_ms: 2000, ..quick_limits() }, TRANSFORM, "huge");
+    let small = start_with_replacement(&small_limits(), TRANSFORM, "huge");
     let transform = instance(&small, TRANSFORM, "").await;
     assert_eq!(run_transform(&small, &transform, messages(2)).await, vec![Err(PluginFault::Memory); 2]);
-    let generous = PluginLimits { memory_bytes: 128 << 20, call_ms: 5000, ..quick_limits() };
+    let generous = PluginLimits { memory_bytes: 128 << 20, ..small_limits() };
     let large = start_with_replacement(&generous, TRANSFORM, "huge");
     let transform = instance(&large, TRANSFORM, "").await;
     assert_eq!(
@@ -86,7 +86,7 @@ async fn huge_bodies_are_faults() {
 
 #[tokio::test]
 async fn output_size_is_limited() {
-    let plugins = start(&PluginLimits { output_bytes: 64, ..quick_limits() });
+    let plugins = start(&PluginLimits { output_bytes: 64, ..small_limits() });
     let transform = instance(&plugins, TRANSFORM, r#"["f"]"#).await;
     let batch = [10, 100].map(|length| message("", &format!(r#"{{"f":"{}"}}"#, "x".repeat(length))));
     let results = run_transform(&plugins, &transform, batch.to_vec()).await;
@@ -99,7 +99,7 @@ async fn output_size_is_limited() {
 
 #[tokio::test]
 async fn faulty_guest_does_not_affect_others() {
-    let plugins = start_with_replacement(&quick_limits(), FILTER, "loop");
+    let plugins = start_with_replacement(&PluginLimits { call_ms: SHORT_CALL_MS, ..small_limits() }, FILTER, "loop");
     let (faulty, healthy) = (instance(&plugins, FILTER, "").await, instance(&plugins, TRANSFORM, r#"["f"]"#).await);
     let (filtered, transformed) =
         tokio::join!(run_filter(&plugins, &faulty, messages(1)), run_transform(&plugins, &healthy, messages(1)));
@@ -110,7 +110,7 @@ async fn faulty_guest_does_not_affect_others() {
 
 #[tokio::test]
 async fn instance_that_hit_the_deadline_is_isolated() {
-    let plugins = start_with_replacement(&PluginLimits { call_ms: 300, ..quick_limits() }, FILTER, "loop");
+    let plugins = start_with_replacement(&PluginLimits { call_ms: 300, ..small_limits() }, FILTER, "loop");
     let (faulty, healthy) = (instance(&plugins, FILTER, "").await, instance(&plugins, TRANSFORM, r#"["f"]"#).await);
     assert_eq!(run_filter(&plugins, &faulty, messages(1)).await, [Err(PluginFault::Deadline)]);
     assert!(run_transform(&plugins, &healthy, messages(1)).await[0].is_ok());
@@ -123,7 +123,7 @@ async fn instance_that_hit_the_deadline_is_isolated() {
 
 #[tokio::test]
 async fn call_of_the_wrong_world_is_refused() {
-    let plugins = start(&quick_limits());
+    let plugins = start(&small_limits());
     let filter = instance(&plugins, FILTER, "'a'").await;
     assert!(matches!(run_transform(&plugins, &filter, messages(1)).await[..], [Err(PluginFault::Refused(_))]));
     assert_eq!(run_filter(&plugins, &filter, messages(1)).await, [Ok(true)]);
@@ -131,7 +131,7 @@ async fn call_of_the_wrong_world_is_refused() {
 
 #[tokio::test]
 async fn callers_wait_while_the_queue_is_full() {
-    let plugins = start(&PluginLimits { queue_length: 1, ..PluginLimits::default() });
+    let plugins = start(&PluginLimits { queue_length: 1, ..default_limits() });
     let filter = instance(&plugins, FILTER, "'a'").await;
     let callers = (0..50).map(|_| run_filter(&plugins, &filter, messages(16)));
     for results in futures_util::future::join_all(callers).await {
@@ -142,7 +142,7 @@ async fn callers_wait_while_the_queue_is_full() {
 #[tokio::test]
 async fn instances_are_shared_bounded_and_dropped_when_idle() {
     let workers = std::thread::available_parallelism().map_or(1, |cores| (cores.get() - 1).max(1));
-    let plugins = start(&PluginLimits { instances: 3 * workers, ..PluginLimits::default() });
+    let plugins = start(&PluginLimits { instances: 3 * workers, ..default_limits() });
     let first = instance(&plugins, FILTER, "'a'").await;
     assert_eq!(first, instance(&plugins, FILTER, "'a'").await);
     assert_ne!(first, plugins.configure(&"t2".into(), plugins.built_in(FILTER), "'a'", 1).await.unwrap());
@@ -154,7 +154,7 @@ async fn instances_are_shared_bounded_and_dropped_when_idle() {
     }
     assert_eq!(run_filter(&plugins, &first, messages(1)).await, [Ok(true)], "an evicted instance is recreated");
 
-    let short_timeout = start(&PluginLimits { idle_seconds: 0, ..PluginLimits::default() });
+    let short_timeout = start(&PluginLimits { idle_seconds: 0, ..default_limits() });
     let filter = instance(&short_timeout, FILTER, "'a'").await;
     run_filter(&short_timeout, &filter, messages(1)).await;
     let deadline = Instant::now() + Duration::from_secs(10);
@@ -166,7 +166,7 @@ async fn instances_are_shared_bounded_and_dropped_when_idle() {
 
 #[tokio::test]
 async fn unavailable_plugin_reports_its_reason() {
-    let plugins = start(&quick_limits());
+    let plugins = start(&small_limits());
     let gone = Plugin::unavailable(id("mine"), World::Filter, "it is too old");
     let filter = plugins.configure(&"t1".into(), &gone, "{}", 1).await.unwrap();
     let fault = PluginFault::Unavailable("it is too old".into());
@@ -179,7 +179,7 @@ async fn unavailable_plugin_reports_its_reason() {
 #[tokio::test]
 async fn large_tenant_does_not_evict_a_small_one() {
     let workers = std::thread::available_parallelism().map_or(1, |cores| (cores.get() - 1).max(1));
-    let plugins = start(&PluginLimits { instances: 4 * workers, ..quick_limits() });
+    let plugins = start(&PluginLimits { instances: 4 * workers, ..small_limits() });
     let modest = instance(&plugins, FILTER, "'a'").await;
     run_filter(&plugins, &modest, messages(1)).await;
     for number in 0..12 * workers {
@@ -194,7 +194,7 @@ async fn large_tenant_does_not_evict_a_small_one() {
 
 #[tokio::test]
 async fn stateful_instances_are_limited_and_keep_their_state() {
-    let plugins = start_with_replacement(&PluginLimits { instances: 12, ..quick_limits() }, FILTER, "keeper");
+    let plugins = start_with_replacement(&PluginLimits { instances: 12, ..small_limits() }, FILTER, "keeper");
     let passes =
         async |filter: &PluginInstance| run_filter(&plugins, filter, vec![from_source("x", "")]).await == [Ok(true)];
     let mut instances = Vec::new();
@@ -222,7 +222,7 @@ async fn stateful_instances_are_limited_and_keep_their_state() {
 
 #[tokio::test]
 async fn hanging_configure_does_not_block_others() {
-    let plugins = start_with_replacement(&PluginLimits { call_ms: 300, ..quick_limits() }, FILTER, "keeper");
+    let plugins = start_with_replacement(&PluginLimits { call_ms: 300, ..small_limits() }, FILTER, "keeper");
     let healthy = instance(&plugins, TRANSFORM, r#"["f"]"#).await;
     assert!(run_transform(&plugins, &healthy, messages(1)).await[0].is_ok());
     let tenant = Tenant::from("t1");
@@ -255,7 +255,7 @@ fn fault_count(plugins: &Plugins, plugin: BuiltInPlugin, kind: &str) -> u64 {
 
 #[tokio::test]
 async fn repeated_failures_cause_quarantine() {
-    let limits = PluginLimits { quarantine_faults: 6, ..quick_limits() };
+    let limits = PluginLimits { quarantine_faults: 6, ..small_limits() };
     let plugins = start_with_replacement(&limits, FILTER, "wrong-length");
     let tenants = ["t1", "t2"].map(Tenant::from);
     let [filter, other] = [0, 1].map(|index| (plugins.built_in(FILTER).clone(), tenants[index].clone()));
@@ -295,7 +295,7 @@ async fn repeated_failures_cause_quarantine() {
 
 #[tokio::test]
 async fn consecutive_refusals_cause_quarantine() {
-    let limits = PluginLimits { quarantine_faults: 3, output_bytes: 4, ..quick_limits() };
+    let limits = PluginLimits { quarantine_faults: 3, output_bytes: 4, ..small_limits() };
     let plugins = start(&limits);
     let transform = instance(&plugins, TRANSFORM, r#"["f"]"#).await;
     assert!(matches!(
@@ -315,7 +315,7 @@ async fn consecutive_refusals_cause_quarantine() {
 
 #[tokio::test]
 async fn occasional_refusals_do_not_cause_quarantine() {
-    let plugins = start(&PluginLimits { quarantine_faults: 3, ..quick_limits() });
+    let plugins = start(&PluginLimits { quarantine_faults: 3, ..small_limits() });
     let text = "({ type }) => { if (type === 'bad') throw new Error('that is bad'); return true }";
     let filter = configure(&plugins, &script(&plugins, World::Filter, text).await.unwrap(), "{}").await;
     for _ in 0..3 {
@@ -330,7 +330,7 @@ async fn occasional_refusals_do_not_cause_quarantine() {
 
 #[tokio::test]
 async fn usage_is_counted_by_tenant_and_version() {
-    let plugins = start(&PluginLimits { idle_seconds: 0, ..quick_limits() });
+    let plugins = start(&PluginLimits { idle_seconds: 0, ..small_limits() });
     let uploaded = load(&plugins, &component("type-filter")).await.unwrap();
     let first = plugins.configure(&"t1".into(), &uploaded, "'a'", 1).await.unwrap();
     let second = instance(&plugins, FILTER, "'a'").await;
@@ -355,7 +355,7 @@ async fn usage_is_counted_by_tenant_and_version() {
 
 #[tokio::test]
 async fn stopped_pool_fails_immediately() {
-    let plugins = start_with_replacement(&quick_limits(), FILTER, "loop");
+    let plugins = start_with_replacement(&PluginLimits { call_ms: 50, ..small_limits() }, FILTER, "loop");
     let filter = instance(&plugins, FILTER, "").await;
     let (running, waiting, ()) =
         tokio::join!(run_filter(&plugins, &filter, messages(1)), run_filter(&plugins, &filter, messages(2)), async {
@@ -381,7 +381,7 @@ fn address_space_kib() -> u64 {
 /// instances.
 #[tokio::test]
 async fn repeated_faults_leak_no_address_space() {
-    let plugins = start_with_replacement(&quick_limits(), FILTER, "wrong-length");
+    let plugins = start_with_replacement(&small_limits(), FILTER, "wrong-length");
     let filter = instance(&plugins, FILTER, "").await;
     let healthy = instance(&plugins, TRANSFORM, r#"["f"]"#).await;
     let before = address_space_kib();

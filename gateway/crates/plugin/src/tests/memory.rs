@@ -12,8 +12,8 @@ const LARGE: &str = "const table = new Uint8Array(5 << 20).fill(1);
     export default function (message, settings) { return table[settings.n] === 1; }";
 
 fn small_budget() -> Plugins {
-    let limits = PluginLimits { total_memory_bytes: 40 * MIB, script_memory_bytes: 8 * MIB, ..quick_limits() };
-    start(&PluginLimits { memory_bytes: 8 * MIB, call_ms: 5_000, ..limits })
+    let limits = PluginLimits { total_memory_bytes: 40 * MIB, script_memory_bytes: 8 * MIB, ..small_limits() };
+    start(&PluginLimits { memory_bytes: 8 * MIB, ..limits })
 }
 
 fn used_bytes(plugins: &Plugins) -> usize {
@@ -67,7 +67,7 @@ async fn many_scripts_stay_within_the_budget_and_keep_their_stored_state() {
 
 #[tokio::test]
 async fn an_instance_that_holds_state_outlasts_those_that_do_not() {
-    let limits = PluginLimits { total_memory_bytes: 8 * MIB, call_ms: 5_000, ..quick_limits() };
+    let limits = PluginLimits { total_memory_bytes: 8 * MIB, ..small_limits() };
     let plugins = start_with_replacement(&limits, FILTER, "keeper");
     let keeper = stateful_filter(&plugins, 1).await;
     assert!(keeper.0.memory_need.instance_bytes < 150 << 10, "{:?}", keeper.0.memory_need);

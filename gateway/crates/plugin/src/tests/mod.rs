@@ -62,9 +62,19 @@ fn replacement_dir(plugin: BuiltInPlugin, faulty: &str) -> TempDir {
     dir
 }
 
-fn quick_limits() -> PluginLimits {
-    // Filling the default amount of memory can take longer than the time limit.
-    PluginLimits { call_ms: 50, memory_bytes: 16 << 20, quarantine_faults: u32::MAX, ..PluginLimits::default() }
+/// The time limit for tests in which it is meant to end a call. A virtual machine can stall for 100 ms, and count that
+/// as the thread's CPU time, so the calls that must succeed need this much.
+const SHORT_CALL_MS: u64 = 250;
+
+/// The gateway's defaults, with a time limit that no stall of the machine reaches. A call that exceeds the limit loses
+/// its instance.
+fn default_limits() -> PluginLimits {
+    PluginLimits { call_ms: 10_000, ..PluginLimits::default() }
+}
+
+/// Limits with little memory, which is quick to fill, and without quarantine.
+fn small_limits() -> PluginLimits {
+    PluginLimits { memory_bytes: 16 << 20, quarantine_faults: u32::MAX, ..default_limits() }
 }
 
 fn start(limits: &PluginLimits) -> Plugins {
@@ -148,7 +158,7 @@ async fn load(plugins: &Plugins, wasm: &[u8]) -> Result<Plugin, String> {
 /// Starts with the built-in plugins, or with those in the directory that the build script sets to compare two builds.
 fn start_components() -> Plugins {
     let components = std::env::var_os("TIDEGATE_COMPONENTS").map(PathBuf::from);
-    Plugins::start(&PluginLimits::default(), &Compiler::InProcess, &shared_cache(), components.as_deref()).unwrap()
+    Plugins::start(&default_limits(), &Compiler::InProcess, &shared_cache(), components.as_deref()).unwrap()
 }
 
 fn from_source(source: &str, kind: &str) -> Arc<Message> {

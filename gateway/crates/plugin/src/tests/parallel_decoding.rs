@@ -22,7 +22,7 @@ struct TestDecoder {
 impl TestDecoder {
     /// Decodes one message, so that the instance's memory is known.
     async fn start(limits: PluginLimits) -> Self {
-        let plugins = start(&PluginLimits { call_ms: 5_000, ..limits });
+        let plugins = start(&limits);
         let plugin = script(&plugins, World::Decoder, DECODER).await.unwrap();
         let instance = configure(&plugins, &plugin, "{}").await;
         let decoder = Self { plugins, instance };
@@ -55,7 +55,7 @@ impl TestDecoder {
 
 #[tokio::test]
 async fn a_large_batch_uses_all_cores_and_each_source_stays_in_order() {
-    let decoder = TestDecoder::start(PluginLimits::default()).await;
+    let decoder = TestDecoder::start(default_limits()).await;
     assert_eq!(decoder.threads_used(31, 31).await, 1);
     assert_eq!(decoder.threads_used(64, 1).await, 1);
     assert_eq!(decoder.plugins.live_instances(), 1);
@@ -72,17 +72,17 @@ async fn a_large_batch_uses_all_cores_and_each_source_stays_in_order() {
 
 #[tokio::test]
 async fn copies_stay_within_the_limits_on_instances_and_memory() {
-    let decoder = TestDecoder::start(PluginLimits { instances: 1, ..PluginLimits::default() }).await;
+    let decoder = TestDecoder::start(PluginLimits { instances: 1, ..default_limits() }).await;
     assert_eq!(decoder.threads_used(64, 64).await, 1);
 
-    let decoder = TestDecoder::start(PluginLimits { script_memory_bytes: 16 << 20, ..PluginLimits::default() }).await;
+    let decoder = TestDecoder::start(PluginLimits { script_memory_bytes: 16 << 20, ..default_limits() }).await;
     assert_eq!(decoder.decode(1, 1, "void new Uint8Array(8 << 20)").await.len(), 1);
     assert_eq!(decoder.threads_used(64, 64).await, 1);
 }
 
 #[tokio::test]
 async fn a_decoder_that_has_just_crashed_gets_one_thread() {
-    let decoder = TestDecoder::start(PluginLimits::default()).await;
+    let decoder = TestDecoder::start(default_limits()).await;
     assert!(decoder.decode(1, 1, "JSON.parse('['.repeat(100000))").await.is_empty());
     assert_eq!(decoder.instance.subscription_usage().last_fault.unwrap().kind, "trap");
     assert_eq!(decoder.threads_used(64, 64).await, 1);
@@ -91,7 +91,7 @@ async fn a_decoder_that_has_just_crashed_gets_one_thread() {
 #[tokio::test]
 async fn the_parts_of_a_batch_share_the_limit_on_results() {
     const RESULT_BYTES: usize = 512 << 10;
-    let decoder = TestDecoder::start(PluginLimits::default()).await;
+    let decoder = TestDecoder::start(default_limits()).await;
     let source = format!("[{{ externalId: 'x'.repeat({RESULT_BYTES}) }}]");
     let code = format!("({{ cumulocityType: 'event', payload: {{}}, externalSource: {source} }})");
     let bytes = decoder.decode(32, 32, &code).await.len() * RESULT_BYTES;

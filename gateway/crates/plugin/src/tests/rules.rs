@@ -31,7 +31,7 @@ async fn evaluating_rule(plugins: &Plugins) -> PluginInstance {
 
 #[tokio::test]
 async fn a_component_gets_its_values_state_timer_and_local_time() {
-    let plugins = start(&PluginLimits::default());
+    let plugins = start(&default_limits());
     let plugin = load(&plugins, &component("faulty/rule-template")).await.unwrap();
     assert_eq!(plugin.world(), World::Rule);
     let instance = configure(&plugins, &plugin, r#"{"limit":25}"#).await;
@@ -57,7 +57,7 @@ async fn a_component_gets_its_values_state_timer_and_local_time() {
 
 #[tokio::test]
 async fn decisions_are_limited_and_errors_cause_no_quarantine() {
-    let plugins = start(&PluginLimits { quarantine_faults: 1, state_bytes: 100, ..PluginLimits::default() });
+    let plugins = start(&PluginLimits { quarantine_faults: 1, state_bytes: 100, ..default_limits() });
     let instance = evaluating_rule(&plugins).await;
     let decide = |code| plugins.decide(&instance, RuleMode::Live, with_code("a", code));
     for (code, expected) in [
@@ -77,7 +77,7 @@ async fn decisions_are_limited_and_errors_cause_no_quarantine() {
 
 #[tokio::test]
 async fn a_trial_does_not_share_the_global_variables_of_a_live_rule() {
-    let plugins = start(&PluginLimits::default());
+    let plugins = start(&default_limits());
     let instance = evaluating_rule(&plugins).await;
     for (mode, calls) in [(RuleMode::Live, "1"), (RuleMode::Trial, "1"), (RuleMode::Live, "2"), (RuleMode::Trial, "2")]
     {
@@ -89,7 +89,12 @@ async fn a_trial_does_not_share_the_global_variables_of_a_live_rule() {
 
 #[tokio::test]
 async fn a_rule_is_still_called_after_timeouts_which_do_not_count_in_trials() {
-    let plugins = start(&PluginLimits { quarantine_faults: 1, quarantine_seconds: 1, ..PluginLimits::default() });
+    let plugins = start(&PluginLimits {
+        call_ms: SHORT_CALL_MS,
+        quarantine_faults: 1,
+        quarantine_seconds: 1,
+        ..default_limits()
+    });
     let instance = evaluating_rule(&plugins).await;
     let fault_of = async |mode, rule, code| {
         plugins.decide(&instance, mode, with_code(rule, code)).await.err().map(|fault| fault.kind())

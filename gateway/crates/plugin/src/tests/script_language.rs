@@ -21,7 +21,7 @@ struct ExpressionCase {
 /// All cases share one instance, and those that try to change it come before those with results.
 #[tokio::test]
 async fn expressions_are_refused_fail_or_give_their_result() {
-    let plugins = start(&PluginLimits::default());
+    let plugins = start(&default_limits());
     let ExpressionVectors { values, cases } = serde_json::from_slice(&vectors("expressions")).unwrap();
     let names: Vec<_> = values.keys().collect();
     for ExpressionCase { expression: source, refused, fails, result } in cases {
@@ -40,7 +40,7 @@ async fn expressions_are_refused_fail_or_give_their_result() {
 
 #[tokio::test]
 async fn long_expressions_are_evicted_from_the_cache_and_longer_ones_refused() {
-    let plugins = start(&PluginLimits { script_memory_bytes: 4 << 20, ..PluginLimits::default() });
+    let plugins = start(&PluginLimits { script_memory_bytes: 4 << 20, ..default_limits() });
     let padded = |number, length| Expression::new(&format!("'{}' && {number}", "x".repeat(length)), &[""; 0]);
     let expressions: Vec<_> = (0..1000).chain([0]).map(|number| padded(number, 1900)).collect();
     assert!(plugins.check_expressions(&"t1".into(), &expressions).await.iter().all(Result::is_ok));
@@ -50,7 +50,7 @@ async fn long_expressions_are_evicted_from_the_cache_and_longer_ones_refused() {
 
 #[tokio::test]
 async fn local_time_is_in_the_named_zone() {
-    let plugins = start(&PluginLimits::default());
+    let plugins = start(&default_limits());
     let text = "const timeZone = 'Europe/Berlin', july = new Date('2026-07-01T05:00Z');
         export default (message) => { throw `<${eval(message.body)}>` }";
     let filter = configure(&plugins, &script(&plugins, World::Filter, text).await.unwrap(), "null").await;

@@ -13,7 +13,7 @@ async fn filter_once(plugins: &Plugins, text: &str, settings: &str, body: &str) 
 
 #[tokio::test]
 async fn accepts_common_function_forms() {
-    let plugins = start(&PluginLimits::default());
+    let plugins = start(&default_limits());
     for text in [
         "(message, settings) => message.body.n > settings.limit",
         "(message, settings) => message.body.n > settings.limit;\n",
@@ -54,7 +54,7 @@ async fn accepts_common_function_forms() {
 
 #[tokio::test]
 async fn script_errors_report_their_position() {
-    let plugins = start(&PluginLimits::default());
+    let plugins = start(&default_limits());
     for (text, expected_error) in [
         ("(m) => m.a ==== 3", "SyntaxError: unexpected token in expression: '=' (line 1, column 15)"),
         ("(m) =>\n  m.a ==== 3", "SyntaxError: unexpected token in expression: '=' (line 2, column 10)"),
@@ -92,7 +92,7 @@ async fn script_errors_report_their_position() {
 
 #[tokio::test]
 async fn only_the_gateways_module_can_be_imported() {
-    let plugins = start(&PluginLimits::default());
+    let plugins = start(&default_limits());
     for text in [
         "import x from 'y';\nexport default () => x",
         "import { x } from \"y\";\n(m) => x",
@@ -108,7 +108,7 @@ async fn only_the_gateways_module_can_be_imported() {
 
 #[tokio::test]
 async fn script_can_reject_settings() {
-    let plugins = start(&PluginLimits::default());
+    let plugins = start(&default_limits());
     for configure in [
         "export function configure(settings) { if (!settings.limit) throw new Error('limit: is missing') }",
         "export const configure = ({ limit }) => { if (!limit) throw 'limit: is missing' };",
@@ -133,7 +133,7 @@ async fn script_can_reject_settings() {
 
 #[tokio::test]
 async fn exception_fails_only_its_message() {
-    let plugins = start(&PluginLimits::default());
+    let plugins = start(&default_limits());
     let text = "let calls = 0;\nexport default (m) => {\n  calls += 1;\n  return m.body.a.b === calls;\n}";
     let script = script(&plugins, World::Filter, text).await.unwrap();
     let filter = configure(&plugins, &script, "null").await;
@@ -149,7 +149,7 @@ async fn exception_fails_only_its_message() {
 // The instance and its state survive.
 #[tokio::test]
 async fn any_thrown_or_returned_value_fails_only_its_message() {
-    let plugins = start(&PluginLimits::default());
+    let plugins = start(&default_limits());
     for (world, text) in [
         (World::Filter, "throw { toString() { throw 1 }, toJSON() { throw 1 } }"),
         (World::Filter, "throw Object.assign(Object.create(null), { get a() { throw 1 } })"),
@@ -185,7 +185,7 @@ async fn any_thrown_or_returned_value_fails_only_its_message() {
 
 #[tokio::test]
 async fn rejects_unusable_scripts_and_uses_message_time_as_now() {
-    let plugins = start(&PluginLimits::default());
+    let plugins = start(&default_limits());
     for (text, reason) in [
         ("class Filter {}", "nor a class"),
         ("(message, settings = {}, state) => true", "a third parameter"),
@@ -209,7 +209,7 @@ async fn rejects_unusable_scripts_and_uses_message_time_as_now() {
 
 #[tokio::test]
 async fn sandbox_provides_common_globals_and_enforces_limits() {
-    let plugins = start(&PluginLimits::default());
+    let plugins = start(&default_limits());
     for text in [
         "() => { console.log('a', {}, null, undefined, 1n, new Error('e')); console.error(); return true }",
         "() => Date.now() === Date.parse('2026-11-30T00:00:00Z') && new Date().getFullYear() === 2026",
@@ -227,9 +227,9 @@ async fn sandbox_provides_common_globals_and_enforces_limits() {
     let recursion = filter_once(&plugins, "() => { const f = () => 1 + f(); return f() }", "null", "{}").await;
     assert!(matches!(recursion, Err(PluginFault::Trap(_))), "{recursion:?}");
     let greedy = "() => { const held = []; for (;;) held.push(new Array(1000).fill(0)) }";
-    let long_timeout = start(&PluginLimits { call_ms: 10_000, ..PluginLimits::default() });
-    assert_eq!(filter_once(&long_timeout, greedy, "null", "{}").await, Err(PluginFault::Memory));
-    assert_eq!(filter_once(&plugins, "() => { for (;;); }", "null", "{}").await, Err(PluginFault::Deadline));
+    assert_eq!(filter_once(&plugins, greedy, "null", "{}").await, Err(PluginFault::Memory));
+    let short_timeout = start(&PluginLimits { call_ms: 50, ..default_limits() });
+    assert_eq!(filter_once(&short_timeout, "() => { for (;;); }", "null", "{}").await, Err(PluginFault::Deadline));
 }
 
 /// Takes a few tenths of a second to configure, but almost no time per call.
@@ -237,7 +237,7 @@ const SLOW_SCRIPT: &str = "let n = 0;\nfor (let i = 0; i < 5_000_000; i++) n += 
 
 #[tokio::test]
 async fn slow_configuration_is_allowed_and_isolated() {
-    let plugins = start(&PluginLimits { configure_ms: 30_000, ..quick_limits() });
+    let plugins = start(&PluginLimits { call_ms: 50, configure_ms: 30_000, ..small_limits() });
     let slow = script(&plugins, World::Filter, SLOW_SCRIPT).await.unwrap();
     let slow = configure(&plugins, &slow, "null").await;
     let healthy = instance(&plugins, TRANSFORM, r#"["f"]"#).await;
@@ -248,7 +248,7 @@ async fn slow_configuration_is_allowed_and_isolated() {
     assert!(filtered == [Ok(true)] && transformed[0].is_ok(), "{filtered:?}");
     assert!(fast_done < slow_done, "the later call finishes first");
     assert_eq!(plugins.usage(&"t1".into(), slow.plugin().id()).faults, [0; PluginFault::KINDS.len()]);
-    let short_timeout = start(&PluginLimits { configure_ms: 1, call_ms: 1, ..quick_limits() });
+    let short_timeout = start(&PluginLimits { configure_ms: 1, call_ms: 1, ..small_limits() });
     let error = script(&short_timeout, World::Filter, SLOW_SCRIPT).await.unwrap_err();
     assert!(error.contains("exceeded its time limit while the script was compiled"), "{error}");
 }
@@ -258,15 +258,15 @@ async fn scripts_have_their_own_memory_limit() {
     // Allocates about 12 MB.
     let allocating =
         "() => { const held = []; for (let n = 0; n < 1500; n++) held.push(new Array(1000).fill(0)); return true }";
-    let tight = PluginLimits { script_memory_bytes: 8 << 20, call_ms: 2000, ..PluginLimits::default() };
+    let tight = PluginLimits { script_memory_bytes: 8 << 20, ..default_limits() };
     assert_eq!(filter_once(&start(&tight), allocating, "null", "{}").await, Err(PluginFault::Memory));
-    let generous = PluginLimits { memory_bytes: 1 << 20, call_ms: 2000, ..PluginLimits::default() };
+    let generous = PluginLimits { memory_bytes: 1 << 20, ..default_limits() };
     assert_eq!(filter_once(&start(&generous), allocating, "null", "{}").await, Ok(true));
 }
 
 #[tokio::test]
 async fn third_parameter_keeps_state_per_source() {
-    let plugins = start(&PluginLimits::default());
+    let plugins = start(&default_limits());
     let text = "(m, settings, state) => (state.n = (state.n ?? 0) + 1) % settings.every === 1";
     let script = script(&plugins, World::Filter, text).await.unwrap();
     let from = |source: &str| {
@@ -292,7 +292,7 @@ async fn third_parameter_keeps_state_per_source() {
 // The cache holds only one of the hundred instances.
 #[tokio::test]
 async fn script_instance_is_reused_for_other_settings() {
-    let plugins = start(&PluginLimits { instances: 1, ..PluginLimits::default() });
+    let plugins = start(&PluginLimits { instances: 1, ..default_limits() });
     let script = script(&plugins, World::Filter, "({ type }, { number }) => type === `t${number}`").await.unwrap();
     let mut filters = Vec::new();
     for number in 0..100 {
@@ -312,7 +312,7 @@ async fn script_instance_is_reused_for_other_settings() {
 
 #[tokio::test]
 async fn script_transforms_bodies() {
-    let plugins = start(&PluginLimits::default());
+    let plugins = start(&default_limits());
     for (text, expected) in [
         ("(m) => ({ celsius: m.body.f - 32 })", Ok(r#"{"celsius":68}"#)),
         ("(m) => { m.body.g = 'ä'; return m.body }", Ok(r#"{"f":100,"g":"ä"}"#)),
@@ -357,7 +357,7 @@ async fn script_transforms_bodies() {
 /// The gateway finds the values of an unread measurement. Assigning the body makes the script find them itself.
 #[tokio::test]
 async fn the_gateway_and_the_script_find_the_same_values() {
-    let plugins = start(&quick_limits());
+    let plugins = start(&small_limits());
     let text = "let earlier; export default (message) => {
         const describe = (m) => JSON.stringify([Object.entries(m.values), m.units, Object.isFrozen(m.values)]);
         if (message.type === 'keep') return (earlier = message);

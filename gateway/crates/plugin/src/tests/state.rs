@@ -8,7 +8,7 @@ use crate::configured_plugin::InstanceKey;
 
 #[tokio::test]
 async fn stateful_instance_belongs_to_one_subscription() {
-    let plugins = start_with_replacement(&quick_limits(), FILTER, "keeper");
+    let plugins = start_with_replacement(&small_limits(), FILTER, "keeper");
     let [one, two] = [stateful_filter(&plugins, 1).await, stateful_filter(&plugins, 2).await];
     assert_ne!(one, two);
     let batch = || ["x", "y", "x"].map(|source| from_source(source, "")).to_vec();
@@ -29,7 +29,7 @@ async fn stateful_instance_belongs_to_one_subscription() {
 
 #[tokio::test]
 async fn trap_resets_state_and_keeps_order() {
-    let plugins = start_with_replacement(&quick_limits(), FILTER, "keeper");
+    let plugins = start_with_replacement(&small_limits(), FILTER, "keeper");
     let filter = stateful_filter(&plugins, 1).await;
     assert_eq!(run_filter(&plugins, &filter, vec![from_source("x", "")]).await, [Ok(true)]);
     let batch =
@@ -48,7 +48,7 @@ async fn trap_resets_state_and_keeps_order() {
 #[tokio::test]
 async fn stateful_instance_is_not_evicted() {
     let workers = std::thread::available_parallelism().map_or(1, |cores| (cores.get() - 1).max(1));
-    let limits = PluginLimits { instances: 2 * workers, idle_seconds: 0, ..quick_limits() };
+    let limits = PluginLimits { instances: 2 * workers, idle_seconds: 0, ..small_limits() };
     let dir = replacement_dir(FILTER, "keeper");
     let plugins = Plugins::start(&limits, &Compiler::InProcess, &shared_cache(), Some(dir.path())).unwrap();
     let filter = stateful_filter(&plugins, 1).await;
@@ -78,9 +78,9 @@ fn guest_sees_only_the_current_batch() {
     use crate::sandbox::bindings::filter::tidegate::plugin::log::Host as _;
     use crate::sandbox::bindings::filter::tidegate::plugin::types::ValueResult;
 
-    let plugin = start(&quick_limits()).built_in(FILTER).clone();
+    let plugin = start(&small_limits()).built_in(FILTER).clone();
     let key = InstanceKey::new(&RandomState::new(), &MemoryBudget::default(), &"t1".into(), &plugin, "", None);
-    let mut host = HostState::new(&PluginInstance::new(key, None), &quick_limits(), &Arc::default());
+    let mut host = HostState::new(&PluginInstance::new(key, None), &small_limits(), &Arc::default());
     assert!(host.get(0, "/n".into()).is_err(), "no call is running");
     let bodies = (0..3).map(|n| message("", &format!(r#"{{"n":{n},"s":"é","o":{{"x":[1]}},"b":true,"z":null}}"#)));
     host.batch = Some(CallBatch::new(&Arc::new(bodies.collect()), 1..3));

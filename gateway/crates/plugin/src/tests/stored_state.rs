@@ -9,8 +9,7 @@ async fn script_filter(plugins: &Plugins, text: &str) -> PluginInstance {
 /// Each message takes a small part of the time limit, and all of them together several times the limit.
 #[tokio::test]
 async fn the_time_limit_is_for_one_message() {
-    // A virtual machine can stall for 100 ms, and count that as the thread's CPU time.
-    let plugins = start(&PluginLimits { call_ms: 250, ..quick_limits() });
+    let plugins = start(&PluginLimits { call_ms: SHORT_CALL_MS, ..small_limits() });
     let text = "let calls = 0; export default () => { for (let i = 0; i < 90_000; i++); return ++calls % 2 === 0 }";
     let alternating = script_filter(&plugins, text).await;
     let expected: Vec<_> = (1..=200).map(|calls| Ok(calls % 2 == 0)).collect();
@@ -27,7 +26,7 @@ async fn the_time_limit_is_for_one_message() {
 
 #[tokio::test]
 async fn a_script_keeps_its_global_variables_when_its_use_becomes_slow() {
-    let plugins = start(&quick_limits());
+    let plugins = start(&small_limits());
     for text in [
         "let calls = 0; export default () => ++calls > 1",
         // `changes_module_variables` does not see this change.
@@ -42,7 +41,7 @@ async fn a_script_keeps_its_global_variables_when_its_use_becomes_slow() {
 
 #[tokio::test]
 async fn messages_behind_a_failed_one_wait_and_a_fault_leaves_no_state() {
-    let plugins = start(&quick_limits());
+    let plugins = start(&small_limits());
     let text = "(m, _, state) => { state.n = (state.n ?? 0) + 1; if (m.type) throw 'bad'; return state.n === 2 }";
     let filter = script_filter(&plugins, text).await.stopping_failed_sources();
     let batch =
@@ -55,7 +54,7 @@ async fn messages_behind_a_failed_one_wait_and_a_fault_leaves_no_state() {
 
 #[tokio::test]
 async fn state_is_stored_again_once_the_instance_that_held_it_is_gone() {
-    let plugins = start(&quick_limits());
+    let plugins = start(&small_limits());
     let store = Arc::new(MemoryStore::default());
     let marker = crate::StateWrites { source_state: Some(crate::STATE_IN_INSTANCE.into()), keys: Vec::new() };
     crate::StateStore::write(&*store, 0, &"a".into(), marker).unwrap();
@@ -66,7 +65,7 @@ async fn state_is_stored_again_once_the_instance_that_held_it_is_gone() {
 
 #[tokio::test]
 async fn state_that_json_cannot_hold_stays_in_the_instance() {
-    let plugins = start(&PluginLimits { state_bytes: 1_000, ..quick_limits() });
+    let plugins = start(&PluginLimits { state_bytes: 1_000, ..small_limits() });
     for (initial, check, is_in_instance) in [
         ("{ list: [1, { a: null }], gone: undefined }", "kept.list[1].a === null", false),
         ("new Set([1])", "kept.has(1)", true),
@@ -86,7 +85,7 @@ async fn state_that_json_cannot_hold_stays_in_the_instance() {
 
 #[tokio::test]
 async fn state_in_the_instance_ends_with_a_fault_for_new_sources_and_is_never_discarded() {
-    let plugins = start(&PluginLimits { script_memory_bytes: 12 << 20, call_ms: 1_000, ..PluginLimits::default() });
+    let plugins = start(&PluginLimits { script_memory_bytes: 12 << 20, ..default_limits() });
     let text =
         "(m, _, state) => { const isKnown = 'kept' in state; state.kept ??= new ArrayBuffer(+m.type); return isKnown }";
     let filter = script_filter(&plugins, text).await.with_store(Arc::new(MemoryStore::default()));
@@ -100,7 +99,7 @@ async fn state_in_the_instance_ends_with_a_fault_for_new_sources_and_is_never_di
 
 #[tokio::test]
 async fn values_that_cannot_be_stored_or_sent_are_named() {
-    let plugins = start(&PluginLimits { state_bytes: 100, ..quick_limits() });
+    let plugins = start(&PluginLimits { state_bytes: 100, ..small_limits() });
     let keys =
         |call: &str| format!("import {{ keys }} from 'tidegate'; export default () => {{ keys.{call}; return true }}");
     let processor = |value: &str| format!("export function onMessage(m, context) {{ context.state.seen = {value} }}");
@@ -125,7 +124,7 @@ async fn values_that_cannot_be_stored_or_sent_are_named() {
 
 #[tokio::test]
 async fn keys_are_shared_by_sources_and_expire() {
-    let plugins = start(&quick_limits());
+    let plugins = start(&small_limits());
     let dedup = plugins.load_built_in("dedup").await.unwrap().unwrap();
     let text = "import { keys } from 'tidegate';
         export default ({ body }) => !keys.has(body.id) && (keys.set(body.id, 1, { ttlSeconds: 60 }), true)";
@@ -144,7 +143,7 @@ async fn keys_are_shared_by_sources_and_expire() {
 
 #[tokio::test]
 async fn recent_lines_have_their_subscription_source_and_stack() {
-    let plugins = start(&quick_limits());
+    let plugins = start(&small_limits());
     let text = "function inner(m) {\n  return m.a.b;\n}\nexport default function filter(m) {\n  console.log(NaN);\n  return !inner(m);\n}";
     run_filter(&plugins, &script_filter(&plugins, text).await, vec![from_source("pump", "")]).await;
     let RecentLog { entries, .. } = plugins.recent_log(&"t1".into(), "script", 0);

@@ -21,7 +21,7 @@ fn component_importing(interface: &str) -> Vec<u8> {
 
 #[tokio::test]
 async fn world_is_detected_from_the_component() {
-    let plugins = start(&quick_limits());
+    let plugins = start(&small_limits());
     let filter = load(&plugins, &component("type-filter")).await.unwrap();
     let transform = load(&plugins, &component("fragments-to-copy")).await.unwrap();
     assert_eq!((filter.world(), transform.world()), (World::Filter, World::Transform));
@@ -46,7 +46,7 @@ fn replace_name(wasm: &[u8], from: &str, to: &str) -> Vec<u8> {
 
 #[tokio::test]
 async fn errors_say_what_to_change() {
-    let plugins = start(&PluginLimits { component_bytes: 1 << 20, ..quick_limits() });
+    let plugins = start(&PluginLimits { component_bytes: 1 << 20, ..small_limits() });
     let filter = component("type-filter");
     let longer = vec![0; (1 << 20) + 1];
     let wrong_version = replace_name(&filter, "tidegate:plugin/filtering@1.6.0", "tidegate:plugin/filtering@2.0.0");
@@ -75,7 +75,7 @@ async fn errors_say_what_to_change() {
 
 #[tokio::test]
 async fn unsupported_import_is_named() {
-    let plugins = start(&quick_limits());
+    let plugins = start(&small_limits());
     let filter = component("type-filter");
     for (import, expected) in [
         ("wasi:filesystem/types@0.3.0", "plugins get only the core interfaces of WASI 0.2"),
@@ -92,7 +92,7 @@ fn replacements_are_checked() {
     let reason = |wasm: &[u8]| {
         let dir = TempDir::new().unwrap();
         fs::write(dir.path().join("type-filter.wasm"), wasm).unwrap();
-        let limits = PluginLimits { component_bytes: 1 << 20, ..quick_limits() };
+        let limits = PluginLimits { component_bytes: 1 << 20, ..small_limits() };
         match Plugins::start(&limits, &Compiler::InProcess, &shared_cache(), Some(dir.path())) {
             Err(PluginError::Component { plugin, reason }) if plugin == PluginId::built_in("type-filter") => reason,
             other => panic!("{:?}", other.err()),
@@ -106,7 +106,7 @@ fn replacements_are_checked() {
 
 #[tokio::test]
 async fn trials_report_each_outcome() {
-    let plugins = start(&quick_limits());
+    let plugins = start(&small_limits());
     let tenant = Tenant::from("t1");
     let run = |plugin, settings, messages| plugins.run_trials(&tenant, plugins.built_in(plugin), settings, messages);
     let trials = run(FILTER, "'a'", messages_of_types(["a", "b"])).await.unwrap();
@@ -117,7 +117,7 @@ async fn trials_report_each_outcome() {
     assert!(matches!(&trials[0].outcome, Ok(Verdict::Body(body)) if body.bytes.starts_with(b"{")), "{trials:?}");
     assert_eq!(plugins.live_instances(), 0);
 
-    let third = start_with_replacement(&quick_limits(), FILTER, "trap-third");
+    let third = start_with_replacement(&small_limits(), FILTER, "trap-third");
     let trials = third.run_trials(&"t1".into(), third.built_in(FILTER), "", messages(7)).await.unwrap();
     let faulted: Vec<_> = trials.iter().map(|trial| trial.outcome.is_err()).collect();
     assert_eq!(faulted, [false, false, true, false, false, true, false], "a new instance after each fault");
@@ -125,7 +125,7 @@ async fn trials_report_each_outcome() {
 
 #[tokio::test]
 async fn invalid_pointer_is_rejected() {
-    let plugins = start(&quick_limits());
+    let plugins = start(&small_limits());
     let plugin = load(&plugins, &component("faulty/pointers")).await.unwrap();
     for (pointer, reason) in [("a/b", "a slash"), ("/a~b", "`~0`"), ("/a/b~1c", "")] {
         match plugins.configure(&"t1".into(), &plugin, &format!("\"{pointer}\""), 1).await {
@@ -143,7 +143,7 @@ async fn invalid_pointer_is_rejected() {
 #[tokio::test]
 async fn unused_compiled_code_is_deleted() {
     let dir = TempDir::new().unwrap();
-    let plugins = Plugins::start(&quick_limits(), &Compiler::InProcess, dir.path(), None).unwrap();
+    let plugins = Plugins::start(&small_limits(), &Compiler::InProcess, dir.path(), None).unwrap();
     let count = || fs::read_dir(dir.path()).unwrap().count();
     let [one, two] = ["garbage", "trap-third"].map(|name| component(&format!("faulty/{name}")));
     load(&plugins, &one).await.unwrap();

@@ -9,7 +9,7 @@ const PICKY: &str = "({ type }, { broken }) => { if (broken || type === 'bad') t
                      while (type === 'loop'); return true }";
 
 fn strict_limits() -> PluginLimits {
-    PluginLimits { quarantine_faults: 3, quarantine_seconds: 3600, ..quick_limits() }
+    PluginLimits { quarantine_faults: 3, quarantine_seconds: 3600, ..small_limits() }
 }
 
 async fn use_of(plugins: &Plugins, plugin: &Plugin, settings: &str, item: UseItem) -> PluginInstance {
@@ -38,7 +38,7 @@ async fn a_quarantine_stops_only_its_use_and_ends_with_it() {
 
 #[tokio::test]
 async fn a_shared_call_counts_a_fault_only_for_the_uses_of_its_message() {
-    let plugins = start(&strict_limits());
+    let plugins = start(&PluginLimits { call_ms: SHORT_CALL_MS, ..strict_limits() });
     let picky = script(&plugins, World::Filter, PICKY).await.unwrap();
     let good = use_of(&plugins, &picky, "{}", 1.into()).await;
     let unlucky = use_of(&plugins, &picky, "{}", 2.into()).await;
@@ -64,7 +64,7 @@ async fn a_shared_call_counts_a_fault_only_for_the_uses_of_its_message() {
 async fn a_shared_call_makes_only_the_use_of_a_costly_message_slow() {
     const COSTLY: &str = "({ type }) => { if (type === 'costly') for (let i = 0; i < 2e6; i++); \
                           while (type === 'loop'); return true }";
-    let plugins = start(&PluginLimits { call_ms: 1_000, ..PluginLimits::default() });
+    let plugins = start(&PluginLimits { call_ms: 1_000, ..default_limits() });
     let costly = script(&plugins, World::Filter, COSTLY).await.unwrap();
     for (id, kind) in [(2, "costly"), (3, "loop")] {
         let good = use_of(&plugins, &costly, "{}", 1.into()).await;
@@ -83,7 +83,7 @@ async fn a_shared_call_makes_only_the_use_of_a_costly_message_slow() {
 async fn a_memory_fault_counts_once_for_its_use_whether_or_not_its_retry_succeeds() {
     const GREEDY: &str = "let calls = 0; export default ({ type }) => { calls++; const held = []; \
                           while (type === 'always' || calls > 1) held.push(new Uint8Array(1 << 20)); return true }";
-    let plugins = start(&PluginLimits { script_memory_bytes: 4 << 20, ..PluginLimits::default() });
+    let plugins = start(&PluginLimits { script_memory_bytes: 4 << 20, ..default_limits() });
     let filter = use_of(&plugins, &script(&plugins, World::Filter, GREEDY).await.unwrap(), "{}", 1.into()).await;
     for (kind, expected, faults) in [("a", Ok(true), 0), ("a", Ok(true), 1), ("always", Err(PluginFault::Memory), 2)] {
         let result = run_filter(&plugins, &filter, messages_of_types([kind])).await.remove(0);
@@ -94,7 +94,7 @@ async fn a_memory_fault_counts_once_for_its_use_whether_or_not_its_retry_succeed
 
 #[tokio::test]
 async fn no_instance_carries_data_to_another_audience() {
-    let plugins = start(&PluginLimits::default());
+    let plugins = start(&default_limits());
     // The alias hides the change from `changes_module_variables`.
     let text =
         "const box = {}; export default ({ type }) => { const b = box, seen = b.last; b.last = type; return !seen }";
@@ -119,7 +119,7 @@ fn make_slow_long_ago(instance: &PluginInstance) {
 
 #[tokio::test]
 async fn cached_verdicts_end_the_slowness_of_a_filter() {
-    let plugins = start(&PluginLimits::default());
+    let plugins = start(&default_limits());
     let filter = instance(&plugins, FILTER, "'a'").await;
     assert_eq!(run_filter_cached(&plugins, &filter, messages(1)).await, [Ok(true)]);
     make_slow_long_ago(&filter);
@@ -129,7 +129,7 @@ async fn cached_verdicts_end_the_slowness_of_a_filter() {
 
 #[tokio::test]
 async fn quick_calls_do_not_end_the_slowness_of_a_use_that_is_slow_to_start() {
-    let plugins = start(&PluginLimits { configure_ms: 30_000, ..quick_limits() });
+    let plugins = start(&PluginLimits { call_ms: 50, configure_ms: 30_000, ..small_limits() });
     let text = "let n = 0; for (let i = 0; i < 5_000_000; i++) n += i; export default () => true";
     let filter = configure(&plugins, &script(&plugins, World::Filter, text).await.unwrap(), "null").await;
     assert_eq!(run_filter(&plugins, &filter, messages(1)).await, [Ok(true)]);

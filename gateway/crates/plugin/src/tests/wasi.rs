@@ -7,7 +7,7 @@ use crate::sandbox::guest::fault_from_error;
 
 #[tokio::test]
 async fn wasi_gives_a_log_a_time_and_random_bytes_and_nothing_else() {
-    let plugins = start(&quick_limits());
+    let plugins = start(&small_limits());
     let probe = configure(&plugins, &load(&plugins, &component("faulty/wasi-probe")).await.unwrap(), "null").await;
     let call = async |interface: &str| {
         let result = run_transform(&plugins, &probe, vec![message("", interface)]).await.remove(0);
@@ -40,7 +40,7 @@ async fn wasi_gives_a_log_a_time_and_random_bytes_and_nothing_else() {
 
 #[tokio::test]
 async fn a_guest_cannot_have_more_than_a_thousand_resources() {
-    let plugins = start(&quick_limits());
+    let plugins = start(&small_limits());
     let probe = configure(&plugins, &load(&plugins, &component("faulty/wasi-probe")).await.unwrap(), "null").await;
     let mut live = plugins.0.pool.start_trial_instance(&probe).await.unwrap();
     let wasi = live.store.data_mut().wasi.as_deref_mut().unwrap();
