@@ -36,7 +36,7 @@ pub(super) async fn prepare_each<T: Ingestible>(
     // Check all at once first. They usually all pass, and for a device without a role each check queries the database.
     let all_valid = authorize::<T>(app, caller, &new).await.is_ok();
     let first_id = app.ids.allocate(new.len() as u64, &app.writer).await;
-    let now_ms = app.clock.now_ms();
+    let (now_ms, clock) = (app.clock.now_ms(), GatewayClock::of(app));
     let (mut requests, mut outcomes) = (Vec::with_capacity(new.len()), Vec::with_capacity(new.len()));
     let mut unstored = Vec::new();
     for (index, mut object) in new.into_iter().enumerate() {
@@ -44,7 +44,7 @@ pub(super) async fn prepare_each<T: Ingestible>(
         outcomes.push(authorized.and_then(|()| {
             let mut engine_request =
                 PipelineRequest { messages: Vec::with_capacity(1), ..mode.for_object(index).into_request() };
-            let observed = observe(app, caller, slice::from_mut(&mut object), now_ms);
+            let observed = observe(app, caller, slice::from_mut(&mut object), now_ms, clock);
             let first_id = first_id.clone().inspect_err(|_| unstored.extend_from_slice(&observed))?;
             add_to_request::<T>(app, caller, &mode, (first_id + index as u64, now_ms), object, &mut engine_request);
             requests.push(IngestRequest { engine_request, observed });
@@ -68,7 +68,7 @@ pub async fn prepare<T: Ingestible>(
     let first_id = app.ids.allocate(new.len() as u64, &app.writer).await;
     let now_ms = app.clock.now_ms();
     let mut engine_request = PipelineRequest { messages: Vec::with_capacity(new.len()), ..mode.clone().into_request() };
-    let observed = observe(app, caller, new, now_ms);
+    let observed = observe(app, caller, new, now_ms, GatewayClock::of(app));
     let first_id = match first_id {
         Ok(first_id) => first_id,
         // A failing store cannot reserve further ids.
@@ -106,12 +106,12 @@ pub async fn import(app: &App, caller: &Caller, new: Vec<NewObject>, is_forwarde
 }
 
 /// Decides what the times of the measurements mean, and shows those of the present to the value observer.
-fn observe(app: &App, caller: &Caller, new: &mut [NewObject], now_ms: i64) -> Vec<ValueReport> {
+fn observe(app: &App, caller: &Caller, new: &mut [NewObject], now_ms: i64, clock: GatewayClock) -> Vec<ValueReport> {
     let readings = new.iter_mut().filter(|object| object.has_live_numbers()).zip(0..).map(|(object, sequence)| {
         object.arrival = Arrival { received_ms: now_ms, sequence, ..Arrival::default() };
         object.as_dated_reading(object.source)
     });
-    app.current_values.clocks.classify(readings, GatewayClock::of(app));
+    app.current_values.clocks.classify(readings, clock);
     let Some(observer) = app.observer() else { return Vec::new() };
     let measurements = new.iter().filter(|object| object.has_live_numbers());
     let reported = measurements.map(|object| (object.source, ReportedValues::Measurement(object)));

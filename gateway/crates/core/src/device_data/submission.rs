@@ -64,7 +64,7 @@ async fn queue_all(
     requests: Vec<IngestRequest>,
 ) -> BoxFuture<'static, Vec<Result<(), ApiError>>> {
     if requests.iter().all(|request| request.observed.is_empty()) {
-        let requests = requests.into_iter().map(|request| request.engine_request).collect();
+        let requests = requests.into_iter().map(|request| request.engine_request);
         let replies = app.pipeline.queue_all(&caller.principal.tenant, requests).await;
         return async { replies.outcomes().await.into_iter().map(|outcome| Ok(outcome?)).collect() }.boxed();
     }

@@ -108,16 +108,21 @@ struct Pages<T> {
 
 impl<T: Record> Pages<T> {
     fn load(&mut self, index: usize) -> &mut Page<T> {
-        if self.list[index].records.is_empty()
-            && let (Some(file), Some(offset)) = (&self.file, self.list[index].offset)
-        {
+        if self.list[index].records.is_empty() {
+            self.read_from_file(index);
+        }
+        &mut self.list[index]
+    }
+
+    #[cold]
+    fn read_from_file(&mut self, index: usize) {
+        if let (Some(file), Some(offset)) = (&self.file, self.list[index].offset) {
             // The panic restarts the gateway, which rebuilds the page from the database.
             let bytes = file.read(offset).expect("invariant: the disk returns what was written to it");
             let records = bytes.as_chunks().0.iter().map(|bits| T::from_bits(u128::from_le_bytes(*bits)));
             self.list[index].records = records.collect();
             self.add_loaded(index);
         }
-        &mut self.list[index]
     }
 
     /// Notes that a full page is in memory, and moves others to the file if there are too many.
@@ -268,6 +273,20 @@ impl<T: Record> PagedList<T> {
         (page * PAGE_LEN + within).saturating_sub(self.skipped)
     }
 
+    /// The index of the record with this id, in a list that is sorted by distinct ids.
+    pub(super) fn position(&self, id: u64, id_of: impl Fn(&T) -> u64) -> Option<usize> {
+        let mut pages = self.pages.borrow_mut();
+        let page = pages.list.partition_point(|page| id_of(&page.first) <= id).checked_sub(1)?;
+        let Page { first, records, .. } = pages.load(page);
+        // Ids are often consecutive, which saves the search.
+        let guess = usize::try_from(id - id_of(first)).unwrap_or(usize::MAX);
+        let within = match records.get(guess) {
+            Some(record) if id_of(record) == id => guess,
+            _ => records.binary_search_by_key(&id, id_of).ok()?,
+        };
+        (page * PAGE_LEN + within).checked_sub(self.skipped)
+    }
+
     pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = T> + '_ {
         self.range(0..)
     }
@@ -342,6 +361,11 @@ mod tests {
                 for key in [0, model.get(count).copied().unwrap_or_default(), u64::MAX] {
                     let is_before = |number: &u64| number / 2 < key / 2;
                     prop_assert_eq!(list.partition_point(is_before), model.partition_point(is_before));
+                    // Halved, the records of one step are consecutive.
+                    let half = |number: &u64| number / 2;
+                    for id in [key / 2, (key / 2).saturating_sub(1)] {
+                        prop_assert_eq!(list.position(id, half), model.binary_search_by_key(&id, half).ok());
+                    }
                 }
                 prop_assert_eq!(list.back(), model.back().copied());
                 prop_assert!(pages_in_memory(list) <= MAX_LOADED_PAGES + 1);

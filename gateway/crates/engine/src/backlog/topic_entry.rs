@@ -98,8 +98,7 @@ pub(super) fn body_len(body: &Bytes) -> u32 {
 }
 
 pub(super) fn position(entries: &PagedList<TopicEntry>, id: u64) -> Option<usize> {
-    let index = entries.partition_point(|entry| entry.id < id);
-    entries.get(index).filter(|entry| entry.id == id).map(|_| index)
+    entries.position(id, |entry| entry.id)
 }
 
 /// The entries in a half-open range of ids.

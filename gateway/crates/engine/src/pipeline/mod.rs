@@ -288,9 +288,13 @@ impl Pipeline {
     }
 
     /// Queues requests in order, and returns once all are queued. Each succeeds or fails independently.
-    pub async fn queue_all(&self, tenant: &Tenant, requests: Vec<PipelineRequest>) -> PendingReplies {
-        let queue = self.queue(tenant);
-        let mut outcomes = Vec::with_capacity(requests.len());
+    pub async fn queue_all(
+        &self,
+        tenant: &Tenant,
+        requests: impl IntoIterator<Item = PipelineRequest>,
+    ) -> PendingReplies {
+        let (queue, requests) = (self.queue(tenant), requests.into_iter());
+        let mut outcomes = Vec::with_capacity(requests.size_hint().0);
         for mut request in requests {
             self.admit(&mut request);
             let (reply, outcome) = oneshot::channel();

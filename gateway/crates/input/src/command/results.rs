@@ -93,7 +93,7 @@ impl Commands {
         if !app.auth.has_tenant(tenant) {
             return app.writer.commit_bookkeeping(request.change.statements).await;
         }
-        let replies = app.pipeline.queue_all(tenant, vec![request]).await;
+        let replies = app.pipeline.queue_all(tenant, [request]).await;
         let mut outcomes = pin!(replies.outcomes());
         let outcomes = tokio::select! {
             outcomes = &mut outcomes => outcomes,

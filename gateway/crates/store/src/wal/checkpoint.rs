@@ -11,7 +11,8 @@ use std::path::Path;
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
 use std::thread::{self, JoinHandle};
 
-use rusqlite::{Connection, OpenFlags, Row};
+use rusqlite::wal::CheckpointMode;
+use rusqlite::{Connection, MAIN_DB, OpenFlags};
 use tidegate_base::process::fault_points;
 
 use crate::StoreError;
@@ -29,25 +30,23 @@ pub(crate) struct WalStatus {
 }
 
 impl WalStatus {
+    /// This follows each commit, so it avoids the pragma, which SQLite would parse each time.
     pub(crate) fn query(connection: &Connection) -> Result<Self, StoreError> {
-        Self::run_pragma(connection, "PRAGMA wal_checkpoint(NOOP)")
+        Ok(Self::from_counts(connection.wal_checkpoint_v2(Some(MAIN_DB), CheckpointMode::NOOP)?))
     }
 
     /// Runs a passive checkpoint, which copies as many pages as it can without waiting for readers or another
     /// checkpoint.
     pub(crate) fn checkpoint(connection: &Connection) -> Result<Self, StoreError> {
-        Self::run_pragma(connection, "PRAGMA wal_checkpoint(PASSIVE)")
+        // Unlike the function, the pragma opens the log of a new connection, and does not fail if it is busy.
+        let counts = connection.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |row| Ok((row.get(1)?, row.get(2)?)));
+        Ok(Self::from_counts(counts?))
     }
 
-    fn run_pragma(connection: &Connection, sql: &str) -> Result<Self, StoreError> {
-        let parse_row = |row: &Row<'_>| Ok(Self { pages: page_count(row, 1)?, checkpointed: page_count(row, 2)? });
-        let result = connection.prepare_cached(sql).and_then(|mut statement| statement.query_row([], parse_row));
-        Ok(result?)
+    /// SQLite gives -1 for a count that it does not know.
+    fn from_counts((pages, checkpointed): (i32, i32)) -> Self {
+        Self { pages: pages.try_into().unwrap_or(0), checkpointed: checkpointed.try_into().unwrap_or(0) }
     }
-}
-
-fn page_count(row: &Row<'_>, column: usize) -> rusqlite::Result<u64> {
-    Ok(row.get::<_, i64>(column)?.max(0).cast_unsigned())
 }
 
 /// Runs checkpoints on a separate thread and connection, concurrently with commits. A checkpoint makes scattered writes
@@ -129,6 +128,13 @@ mod tests {
     use super::*;
     use crate::{FILE_NAME, MessageRow, Store, Transaction, WriteConnection, wal_path};
 
+    /// A connection opens the log when it first reads.
+    fn observer(file: &Path) -> Connection {
+        let connection = Connection::open(file).unwrap();
+        connection.query_row("SELECT count(*) FROM msg", [], |_| Ok(())).unwrap();
+        connection
+    }
+
     async fn write(writer: &mut WriteConnection, ids: std::ops::Range<u64>) {
         let body = Bytes::from(vec![b'x'; 4000]);
         let messages = ids.map(|id| MessageRow { id, topic: 1, slot: 0, body: body.clone(), held: None, record: None });
@@ -140,7 +146,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut store = Store::open(dir.path(), &config::StoreConfig::default()).await.unwrap();
         let file = dir.path().join(FILE_NAME);
-        let observer = Connection::open(&file).unwrap();
+        let observer = observer(&file);
         let (mut restarts, mut last) = (0, WalStatus::query(&observer).unwrap());
         for commit in 0..600 {
             write(&mut store.writer, commit * 10..commit * 10 + 10).await;
@@ -167,7 +173,7 @@ mod tests {
         checkpointer.start_checkpoint();
         checkpointer.wait().unwrap();
         assert!(!checkpointer.is_busy().unwrap());
-        let wal_status = WalStatus::query(&Connection::open(&file).unwrap()).unwrap();
+        let wal_status = WalStatus::query(&observer(&file)).unwrap();
         assert!(wal_status.pages > 50 && wal_status.checkpointed == wal_status.pages, "{wal_status:?}");
         drop(checkpointer);
         store.close().await.unwrap();

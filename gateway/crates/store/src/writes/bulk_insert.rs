@@ -5,14 +5,15 @@ use std::sync::OnceLock;
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, params_from_iter};
 
-const ROWS_PER_STATEMENT: usize = 16;
+/// Each size has a statement, and the largest that fits takes the next rows. Large ones matter, because SQLite copies
+/// the pages that a statement with explicit row ids changes, so that it can undo that statement alone.
+const ROWS_PER_STATEMENT: [usize; 4] = [64, 16, 4, 1];
 
 /// The INSERT statements of one table.
 pub(crate) struct BulkInsert<const COLUMNS: usize> {
     table: &'static str,
     columns: [&'static str; COLUMNS],
-    /// For [`ROWS_PER_STATEMENT`] rows, and for one.
-    sql: OnceLock<[String; 2]>,
+    sql: OnceLock<[String; ROWS_PER_STATEMENT.len()]>,
 }
 
 impl<const COLUMNS: usize> BulkInsert<COLUMNS> {
@@ -24,24 +25,20 @@ impl<const COLUMNS: usize> BulkInsert<COLUMNS> {
     pub(crate) fn run<'a, T>(
         &self,
         connection: &Connection,
-        rows: &'a [T],
+        mut rows: &'a [T],
         values: impl Fn(&'a T) -> [ValueRef<'a>; COLUMNS],
     ) -> rusqlite::Result<()> {
-        let [insert_many, insert_one] = self.sql.get_or_init(|| [self.sql_for(ROWS_PER_STATEMENT), self.sql_for(1)]);
-        let (grouped, rest) = rows.split_at(rows.len() - rows.len() % ROWS_PER_STATEMENT);
-        for (sql, rows, chunk_len) in [(insert_many, grouped, ROWS_PER_STATEMENT), (insert_one, rest, 1)] {
-            if rows.is_empty() {
-                continue;
-            }
-            let mut statement = connection.prepare_cached(sql)?;
-            for chunk in rows.chunks(chunk_len) {
+        let statements = self.sql.get_or_init(|| ROWS_PER_STATEMENT.map(|row_count| self.sql_for(row_count)));
+        for (sql, row_count) in statements.iter().zip(ROWS_PER_STATEMENT) {
+            while let Some(chunk) = rows.split_off(..row_count) {
+                let mut statement = connection.prepare_cached(sql)?;
                 statement.execute(params_from_iter(chunk.iter().flat_map(&values).map(ToSqlOutput::Borrowed)))?;
             }
         }
         Ok(())
     }
 
-    /// Without OR FAIL, SQLite copies each changed page to a statement journal, so that it can undo one statement.
+    /// The caller rolls back after an error, so OR FAIL lets SQLite leave the statement half done.
     fn sql_for(&self, row_count: usize) -> String {
         let row = format!("({})", ["?"; COLUMNS].join(", "));
         let rows = vec![row; row_count].join(", ");

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rusqlite::types::{ToSqlOutput, ValueRef};
-use rusqlite::{Connection, ToSql, params_from_iter};
+use rusqlite::{Connection, Params, ToSql, params_from_iter};
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::RecordRef;
 use tidegate_base::typed_measurement::TypedMeasurement;
@@ -231,16 +231,12 @@ impl Transaction {
     ) -> rusqlite::Result<()> {
         connection.prepare_cached("BEGIN IMMEDIATE")?.execute([])?;
         // Delete first, so that a full store has space for the inserts.
-        let mut delete = connection.prepare_cached("DELETE FROM msg WHERE id BETWEEN ? AND ?")?;
-        for run in self.freed.chunk_by(|id, next| id + 1 == *next) {
-            delete.execute((run[0].cast_signed(), run[run.len() - 1].cast_signed()))?;
-        }
+        let runs = self.freed.chunk_by(|id, next| id + 1 == *next);
+        let ranges = runs.map(|run| (run[0].cast_signed(), run[run.len() - 1].cast_signed()));
+        execute_each(connection, "DELETE FROM msg WHERE id BETWEEN ? AND ?", ranges)?;
         let groups = self.statements.chunk_by(|statement, next| statement.sql == next.sql);
         for group in groups.chain(extra.iter().map(std::slice::from_ref)) {
-            let mut prepared = connection.prepare_cached(group[0].sql)?;
-            for Statement { values, .. } in group {
-                prepared.execute(params_from_iter(values))?;
-            }
+            execute_each(connection, group[0].sql, group.iter().map(|statement| params_from_iter(&statement.values)))?;
         }
         INSERT_MEASUREMENTS.run(connection, &sorted_by_id(&self.measurements), |row| {
             [
@@ -258,14 +254,15 @@ impl Transaction {
             }
         }
         series::add(connection, new_series)?;
-        let mut insert = connection.prepare_cached(
+        execute_each(
+            connection,
             "INSERT INTO event(id, tenant, source, type, time, body, created, updated)
              VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?7)",
+            sorted_by_id(&self.events).into_iter().map(|row| {
+                let (id, source) = (row.id.cast_signed(), row.source.cast_signed());
+                (id, row.tenant.as_str(), source, &row.kind, row.time_ms, &*row.body, row.created_ms)
+            }),
         )?;
-        for ObjectRow { id, tenant, source, kind, time_ms, body, created_ms, .. } in sorted_by_id(&self.events) {
-            let (id, source) = (id.cast_signed(), source.cast_signed());
-            insert.execute((id, tenant.as_str(), source, kind, time_ms, &**body, created_ms))?;
-        }
         let optional = |number: Option<i64>| number.map_or(ValueRef::Null, ValueRef::Integer);
         INSERT_MESSAGES.run(connection, &self.messages, |row| {
             [
@@ -280,16 +277,27 @@ impl Transaction {
                 optional(row.record.and_then(|stored| stored.span).map(u64::cast_signed)),
             ]
         })?;
-        let mut update = connection.prepare_cached(
+        execute_each(
+            connection,
             "UPDATE cursor SET hi = ?, holes = ?, lagging = ?, settled = coalesce(?, settled) WHERE consumer = ?",
+            self.cursors.iter().map(|CursorRow { consumer, hi, holes, lagging, acknowledged_ms }| {
+                let holes = serde_json::to_string(holes).expect("invariant: numbers always serialize");
+                let lagging = (!lagging.is_empty()).then(|| serde_json::json!(lagging).to_string());
+                (hi.cast_signed(), holes, lagging, acknowledged_ms, consumer)
+            }),
         )?;
-        for CursorRow { consumer, hi, holes, lagging, acknowledged_ms } in &self.cursors {
-            let holes = serde_json::to_string(holes).expect("invariant: numbers always serialize");
-            let lagging = (!lagging.is_empty()).then(|| serde_json::json!(lagging).to_string());
-            update.execute((hi.cast_signed(), holes, lagging, acknowledged_ms, consumer))?;
-        }
         connection.prepare_cached("COMMIT")?.execute([]).map(drop)
     }
+}
+
+/// Most commits have no rows for most statements, and then save the lookup in the statement cache.
+fn execute_each(connection: &Connection, sql: &str, rows: impl Iterator<Item = impl Params>) -> rusqlite::Result<()> {
+    let mut rows = rows.peekable();
+    if rows.peek().is_none() {
+        return Ok(());
+    }
+    let mut statement = connection.prepare_cached(sql)?;
+    rows.try_for_each(|row| statement.execute(row).map(drop))
 }
 
 /// Concurrent requests arrive out of id order, and inserting a row before the last one may split a page.

@@ -67,7 +67,7 @@ impl SiteLink {
                 }
             }
             let settings = app.device_settings.of_device(&self.tenant, device.id).unwrap_or_default();
-            let requests = to_bodies(&values, &settings).iter().map(|body| self.to_request(device.id, body)).collect();
+            let requests = to_bodies(&values, &settings).into_iter().map(|body| self.to_request(device.id, &body));
             replies.push(app.pipeline.queue_all(&self.tenant, requests).await);
         }
         for reply in replies {
