@@ -63,7 +63,7 @@ class Gateway {
     const options = ["--http", http, "--mqtt", mqtt, ...files];
     this.process = spawn(path.resolve(requiredVariable("TEST_BINARY")), ["serve", ...options], {
       cwd: this.directory,
-      env: { TIDEGATE_ADMIN_PASSWORD: PASSWORD, TZ: "UTC" },
+      env: { TIDEGATE_ADMIN_PASSWORD: PASSWORD, TIDEGATE_FAULT_CHEAP_HASHES: "1", TZ: "UTC" },
       stdio: ["ignore", "ignore", "pipe"],
     });
     this.log = "";
