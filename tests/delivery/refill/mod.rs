@@ -443,8 +443,15 @@ async fn a_phone_gets_the_present_state_instead_of_old_readings() {
     );
     post_levels(&gateway, &pump, 0..40).await;
     post_levels(&gateway, &valve, 100..110).await;
-    let output = wait_for_json(&gateway, "/tidegate/v1/consumers", "/consumers/0/catchingUp", &json!({})).await;
-    let in_gap = output["messages"].as_u64().unwrap() as usize;
+    let output = gateway.get("/tidegate/v1/consumers").await.expect(200).json()["consumers"][0].take();
+    let queue = format!("/tidegate/v1/topics/persistent/{}", output["subscription"].as_str().unwrap());
+    // A queue is trimmed after each commit, so the first gap may lack the valve's readings.
+    let in_gap = eventually("the readings of both devices are in the gap", async || {
+        let phone = gateway.get(&queue).await.expect(200).json()["consumers"][0].take();
+        let (queued, in_gap) = (phone["messages"].as_u64()?, phone["catchingUp"]["messages"].as_u64()?);
+        (queued < 10 && queued + in_gap == 50).then_some(in_gap as usize)
+    })
+    .await;
     succeed(&gateway, "output enable phone");
     let texts = Vec::from_iter(endpoint.take(50 - in_gap + 2).await.iter().map(|pushed| pushed.text()));
     assert_eq!(texts[50 - in_gap..], ["39", "109"], "{texts:?}");
