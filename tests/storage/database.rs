@@ -397,7 +397,9 @@ impl StoppedGateway {
         let status = program.wait().await;
         let stderr = program.stderr();
         assert_eq!(status.code(), Some(1), "{stderr}");
-        assert_eq!(stderr.trim_end().lines().count(), 1, "expected a single line, got:\n{stderr}");
+        // An attempt to recover a damaged file may log its progress before it fails.
+        let lines = stderr.trim_end().lines().filter(|line| !(line.contains(" INFO ") && line.contains("recovery: ")));
+        assert_eq!(lines.count(), 1, "expected a single line, got:\n{stderr}");
         assert!(stderr.contains(text), "{text:?} is not in {stderr:?}");
         fs::remove_file(self.gateway.path("refused.err")).unwrap();
     }
