@@ -7,12 +7,12 @@ use std::collections::VecDeque;
 const RETAINED_CAPACITY: usize = 256;
 
 /// Like `binary_search`, for items sorted by id, with fast paths for consecutive ids and for appending.
-fn search<T>(items: &VecDeque<T>, id: u64, id_of: impl Fn(&T) -> u64) -> Result<usize, usize> {
+pub(crate) fn search_by_id<T>(items: &[T], id: u64, id_of: impl Fn(&T) -> u64) -> Result<usize, usize> {
     // The index that `id` has if there are no gaps before it.
-    let guess = items.front().and_then(|first| usize::try_from(id.checked_sub(id_of(first))?).ok());
+    let guess = items.first().and_then(|first| usize::try_from(id.checked_sub(id_of(first))?).ok());
     match guess {
         Some(index) if items.get(index).is_some_and(|item| id_of(item) == id) => Ok(index),
-        _ if items.back().is_some_and(|last| id_of(last) < id) => Err(items.len()),
+        _ if items.last().is_some_and(|last| id_of(last) < id) => Err(items.len()),
         _ => items.binary_search_by_key(&id, id_of),
     }
 }
@@ -76,7 +76,10 @@ impl<V> IdMap<V> {
     }
 
     fn search(&self, id: u64) -> Result<usize, usize> {
-        search(&self.0, id, |(id, _)| *id)
+        let (front, back) = self.0.as_slices();
+        let is_in_back = back.first().is_some_and(|(first, _)| *first <= id);
+        let (entries, offset) = if is_in_back { (back, front.len()) } else { (front, 0) };
+        search_by_id(entries, id, |(id, _)| *id).map(|index| offset + index).map_err(|index| offset + index)
     }
 }
 

@@ -15,6 +15,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use crate::id_map::search_by_id;
+
 const PAGE_BYTES: usize = 4096;
 const RECORD_BYTES: usize = 16;
 const PAGE_LEN: usize = PAGE_BYTES / RECORD_BYTES;
@@ -277,13 +279,7 @@ impl<T: Record> PagedList<T> {
     pub(super) fn position(&self, id: u64, id_of: impl Fn(&T) -> u64) -> Option<usize> {
         let mut pages = self.pages.borrow_mut();
         let page = pages.list.partition_point(|page| id_of(&page.first) <= id).checked_sub(1)?;
-        let Page { first, records, .. } = pages.load(page);
-        // Ids are often consecutive, which saves the search.
-        let guess = usize::try_from(id - id_of(first)).unwrap_or(usize::MAX);
-        let within = match records.get(guess) {
-            Some(record) if id_of(record) == id => guess,
-            _ => records.binary_search_by_key(&id, id_of).ok()?,
-        };
+        let within = search_by_id(&pages.load(page).records, id, id_of).ok()?;
         (page * PAGE_LEN + within).checked_sub(self.skipped)
     }
 

@@ -30,7 +30,8 @@ pub(crate) struct WalStatus {
 }
 
 impl WalStatus {
-    /// This follows each commit, so it avoids the pragma, which SQLite would parse each time.
+    /// Reads the status without copying pages. This follows each commit, so it avoids the pragma, which SQLite would
+    /// parse each time.
     pub(crate) fn query(connection: &Connection) -> Result<Self, StoreError> {
         Ok(Self::from_counts(connection.wal_checkpoint_v2(Some(MAIN_DB), CheckpointMode::NOOP)?))
     }
@@ -128,7 +129,7 @@ mod tests {
     use super::*;
     use crate::{FILE_NAME, MessageRow, Store, Transaction, WriteConnection, wal_path};
 
-    /// A connection opens the log when it first reads.
+    /// Opens a second connection that sees the log. It runs a query, because SQLite opens the log at the first read.
     fn observer(file: &Path) -> Connection {
         let connection = Connection::open(file).unwrap();
         connection.query_row("SELECT count(*) FROM msg", [], |_| Ok(())).unwrap();

@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 
 use rusqlite::types::{ToSqlOutput, ValueRef};
-use rusqlite::{Connection, params_from_iter};
+use rusqlite::{Connection, Params, params_from_iter};
 
 /// Each size has a statement, and the largest that fits takes the next rows. Large ones matter, because SQLite copies
 /// the pages that a statement with explicit row ids changes, so that it can undo that statement alone.
@@ -30,10 +30,10 @@ impl<const COLUMNS: usize> BulkInsert<COLUMNS> {
     ) -> rusqlite::Result<()> {
         let statements = self.sql.get_or_init(|| ROWS_PER_STATEMENT.map(|row_count| self.sql_for(row_count)));
         for (sql, row_count) in statements.iter().zip(ROWS_PER_STATEMENT) {
-            while let Some(chunk) = rows.split_off(..row_count) {
-                let mut statement = connection.prepare_cached(sql)?;
-                statement.execute(params_from_iter(chunk.iter().flat_map(&values).map(ToSqlOutput::Borrowed)))?;
-            }
+            let chunks = rows.chunks_exact(row_count);
+            rows = chunks.remainder();
+            let params = |chunk: &'a [T]| params_from_iter(chunk.iter().flat_map(&values).map(ToSqlOutput::Borrowed));
+            execute_each(connection, sql, chunks.map(params))?;
         }
         Ok(())
     }
@@ -44,4 +44,19 @@ impl<const COLUMNS: usize> BulkInsert<COLUMNS> {
         let rows = vec![row; row_count].join(", ");
         format!("INSERT OR FAIL INTO {}({}) VALUES {rows}", self.table, self.columns.join(", "))
     }
+}
+
+/// Executes a statement once for each set of parameters. Without any, it saves the lookup in the statement cache,
+/// because most commits have no rows for most statements.
+pub(super) fn execute_each(
+    connection: &Connection,
+    sql: &str,
+    params: impl Iterator<Item = impl Params>,
+) -> rusqlite::Result<()> {
+    let mut params = params.peekable();
+    if params.peek().is_none() {
+        return Ok(());
+    }
+    let mut statement = connection.prepare_cached(sql)?;
+    params.try_for_each(|params| statement.execute(params).map(drop))
 }

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rusqlite::types::{ToSqlOutput, ValueRef};
-use rusqlite::{Connection, Params, ToSql, params_from_iter};
+use rusqlite::{Connection, ToSql, params_from_iter};
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::RecordRef;
 use tidegate_base::typed_measurement::TypedMeasurement;
 
-use super::bulk_insert::BulkInsert;
+use super::bulk_insert::{BulkInsert, execute_each};
 use crate::PAGE_BYTES;
 use crate::measurements::{index, series};
 
@@ -288,16 +288,6 @@ impl Transaction {
         )?;
         connection.prepare_cached("COMMIT")?.execute([]).map(drop)
     }
-}
-
-/// Most commits have no rows for most statements, and then save the lookup in the statement cache.
-fn execute_each(connection: &Connection, sql: &str, rows: impl Iterator<Item = impl Params>) -> rusqlite::Result<()> {
-    let mut rows = rows.peekable();
-    if rows.peek().is_none() {
-        return Ok(());
-    }
-    let mut statement = connection.prepare_cached(sql)?;
-    rows.try_for_each(|row| statement.execute(row).map(drop))
 }
 
 /// Concurrent requests arrive out of id order, and inserting a row before the last one may split a page.
