@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::plug_site::{PlugSite, publish_to_plug, set_plug, thermostat};
 use super::{MINUTE_MS, RULES, expect_message, rule_status, wait_for_alarm, wait_for_rule};
 use crate::devices::inputs::with_fields;
+use crate::harness::eventually;
 use crate::storage::backup::backup;
 
 const NOON: &str = "2027-07-01T12:00:00Z";
@@ -109,8 +110,11 @@ async fn overdue_published_off_waits_for_a_plug_that_returns_late() {
     site.clock.advance(180 * MINUTE_MS);
     site.boot().await;
     wait_for_rule(&site.gateway, "hall", "/firings/0/actions/0/result", &json!("failed")).await;
-    let status = rule_status(&site.gateway, "hall").await;
-    assert!(status["problem"].is_string(), "{status}");
+    // A firing shows the command's result before the rule has received it and has scheduled the retry.
+    eventually("the rule has a problem", async || {
+        rule_status(&site.gateway, "hall").await["problem"].is_string().then_some(())
+    })
+    .await;
     site.connect_plug("lamp").await;
     site.expect_after(45_000, &["lamp OFF"]).await;
     wait_for_rule(&site.gateway, "hall", "", &json!({"problem": null})).await;

@@ -18,6 +18,8 @@ const OVEN: &str = r#"{"device": "oven"}"#;
 /// Runs `plugin try`, and returns its lines or its error.
 fn replay(gateway: &Gateway, arguments: &[&str], exchange: &str) -> Result<Vec<Value>, String> {
     let mut command = gateway.cli_command(&[&["plugin", "try"], arguments].concat(), exchange);
+    // A replay makes up to 10,000 calls, and a stall of a virtual machine during any of them counts as its CPU time.
+    command.env("TIDEGATE_PLUGINS__CALL_MS", "5000");
     let output = command.env("XDG_CACHE_HOME", shared_cache(gateway)).output().unwrap();
     if !output.status.success() {
         return Err(String::from_utf8(output.stderr).unwrap());
