@@ -128,11 +128,10 @@ pub fn check_same_peer(
     Err(InvalidInput::new(field, reason))
 }
 
-/// Rejects a new target that was copied from a response. Header values are not checked, because released versions
-/// accept `***` there.
+/// Rejects a new target that was copied from a response.
 pub fn reject_redacted(target: &Value, schema: &Value) -> Result<(), InvalidInput> {
     let fields = text_fields(target, schema, String::new());
-    let masked = fields.iter().find(|field| field.is_masked() && !field.pointer.starts_with("/headers/"));
+    let masked = fields.iter().find(|field| field.is_masked());
     masked.map_or(Ok(()), |field| Err(no_stored_secret(&field.name())))
 }
 

@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 88] = files![
+const FILES: [(&str, &str); 89] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -103,6 +103,7 @@ const FILES: [(&str, &str); 88] = files![
     "0087_quarantine_per_use",
     "0088_vacated_addresses",
     "0089_kept_tables",
+    "0090_literal_braces",
 ];
 
 /// Every schema version, oldest first, with its SQL embedded in the binary.
@@ -153,12 +154,43 @@ mod tests {
         assert_eq!(entry, r#"{"document":{"tables":{"a":{"legacy":true}}}}"#);
     }
 
+    #[test]
+    fn only_braces_that_were_literal_are_encoded() {
+        let database = rusqlite::Connection::open_in_memory().unwrap();
+        let cases = [
+            (
+                false,
+                r#"{"uri":"https://h/{a}","headers":{"x":"{}"}}"#,
+                r#"{"uri":"https://h/%7Ba%7D","headers":{"x":"{}"}}"#,
+            ),
+            (false, r#"{"uri":"stream:s/{device}"}"#, r#"{"uri":"stream:s/{device}"}"#),
+            (true, r#"{"uri":"mqtt://h/{device}"}"#, r#"{"uri":"mqtt://h/{device}"}"#),
+            (false, "{damaged", "{damaged"),
+        ];
+        let insert =
+            "INSERT INTO push(id, tenant, topic, non_persistent, consumer, created, target, expands_placeholders)
+                      VALUES (?1, 't', 'q', 0, ?1, 0, ?2, ?3)";
+        for (name, sql) in FILES {
+            if name == "0090_literal_braces" {
+                for (id, (expands, before, _)) in (1..).zip(cases) {
+                    database.execute(insert, (id, before, expands)).unwrap();
+                }
+            }
+            database.execute_batch(sql).unwrap();
+        }
+        for (id, (_, _, after)) in (1..).zip(cases) {
+            let target =
+                database.query_row("SELECT target FROM push WHERE id = ?", [id], |row| row.get::<_, String>(0));
+            assert_eq!(target.unwrap(), after);
+        }
+    }
+
     fn hex(bytes: &[u8]) -> String {
         bytes.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 88] = [
+    const RELEASED: [(i64, &str); 89] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -247,5 +279,6 @@ mod tests {
         (87, "c38c20b41b08"),
         (88, "d8424757f81e"),
         (89, "8f7ef9f5d0e9"),
+        (90, "d113a0740481"),
     ];
 }

@@ -66,7 +66,6 @@ pub(super) async fn plan(
         let topic = take_topic(planner, &path, &name, &mut fields);
         let queue_fields = output_queues::take_fields(&mut fields);
         let current = topic.clone().and_then(|topic| existing.get(&(name.as_str().into(), topic))).cloned();
-        // An update keeps the braces in the URI of an earlier release's consumer literal.
         let target = planner.errors.parse(&path, fields, |fields| match &current {
             Some(output) => output.settings().target.parse_update(&to_text(fields), &json_limits(&app.config)),
             None => OutputTarget::parse(&to_text(fields), &json_limits(&app.config)),

@@ -184,8 +184,8 @@ impl OutputManager {
         let text = |column: &str| row.try_get::<&str, _>(column);
         let (tenant, name) = (text("tenant")?.into(), text("topic")?.into());
         let topic = Arc::new(TopicKey { tenant, name, non_persistent: row.try_get("non_persistent")? });
-        let (id, expands_placeholders) = (row.try_get("id")?, row.try_get("expands_placeholders")?);
-        let target = OutputTarget::parse_stored(text("target")?, expands_placeholders, &JsonLimits::default())?;
+        let id = row.try_get("id")?;
+        let target = OutputTarget::parse_stored(text("target")?, &JsonLimits::default())?;
         let settings = OutputSettings { target, paused: row.try_get("paused")? };
         let (last_delivered, dropped) = (row.try_get("last_delivered")?, row.try_get("dropped_dead_letters")?);
         let dead_letters = self.0.dead_letters.load(id, &topic, text("consumer")?, last_delivered, dropped).await?;
@@ -266,13 +266,8 @@ impl OutputManager {
             self.check_target(&output.topic.tenant, &target)?;
         }
         let statement = Statement {
-            sql: "UPDATE push SET target = ?, expands_placeholders = ?, paused = ? WHERE id = ?",
-            values: vec![
-                Value::Text(stored_target),
-                Value::Int(target.expands_placeholders.into()),
-                Value::Int(paused.into()),
-                Value::Int(output.id.cast_signed()),
-            ],
+            sql: "UPDATE push SET target = ?, paused = ? WHERE id = ?",
+            values: vec![Value::Text(stored_target), Value::Int(paused.into()), Value::Int(output.id.cast_signed())],
         };
         let before = output.settings();
         audit::change("output", &output.consumer, || {
@@ -531,9 +526,8 @@ fn insert_statement(output: &Output) -> Statement {
     let settings = output.settings();
     Statement {
         // The row of an output that was just unsubscribed may still exist.
-        sql: "INSERT OR REPLACE INTO push(id, tenant, topic, non_persistent, consumer, created, target, paused,
-                                          expands_placeholders)
-              VALUES (?, ?, ?, ?, ?, ?, ?, ?, 1)",
+        sql: "INSERT OR REPLACE INTO push(id, tenant, topic, non_persistent, consumer, created, target, paused)
+              VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
         values: vec![
             Value::Int(output.id.cast_signed()),
             Value::Text(tenant.to_string()),

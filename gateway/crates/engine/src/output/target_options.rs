@@ -33,8 +33,6 @@ pub struct OutputTarget {
     pub(super) format: Arc<dyn Format>,
     /// The topic, or the URL's path and query, if it has placeholders.
     pub(super) template: Option<Template>,
-    /// False for a target from a release in which braces in an HTTP or MQTT URI were ordinary characters.
-    pub(super) expands_placeholders: bool,
     /// The values are secrets.
     pub(super) headers: Vec<(Box<str>, HeaderValue)>,
     /// The JSON form, with secrets.
@@ -119,7 +117,7 @@ impl OutputTarget {
     /// # Errors
     /// The error names the invalid field.
     pub fn parse(object: &str, limits: &JsonLimits) -> Result<Self, InvalidInput> {
-        let target = Self::parse_stored(object, true, limits)?;
+        let target = Self::parse_stored(object, limits)?;
         target_secrets::reject_redacted(&target.stored, &target.kind.schema)?;
         Ok(target)
     }
@@ -144,33 +142,28 @@ impl OutputTarget {
             return Err(InvalidInput::new("token", "cannot be kept when the uri changes; give it again"));
         }
         series_fields::inherit(&mut update, &self.stored);
-        let expands_placeholders = self.expands_placeholders || update["uri"] != self.stored["uri"];
-        let target = Self::parse_stored(&update.to_string(), expands_placeholders, limits)?;
+        let target = Self::parse_stored(&update.to_string(), limits)?;
         let has_same_endpoint = target.endpoint() == self.endpoint();
         target_secrets::check_same_peer(restored_field.as_deref(), has_same_endpoint, &update, &self.stored)?;
         Ok(target)
     }
 
-    pub(super) fn parse_stored(
-        object: &str,
-        expands_placeholders: bool,
-        limits: &JsonLimits,
-    ) -> Result<Self, InvalidInput> {
+    pub(super) fn parse_stored(object: &str, limits: &JsonLimits) -> Result<Self, InvalidInput> {
         let fields = JsonFields::from_validated(object, limits)?;
         let mut stored = to_value(object)?;
         if stored.as_object_mut().and_then(|fields| fields.remove(IGNORED_FIELD)).is_some() {
-            return Self::parse_stored(&stored.to_string(), expands_placeholders, limits);
+            return Self::parse_stored(&stored.to_string(), limits);
         }
         let kind = OutputKind::select(&fields)?;
         let format =
             if kind.has_formats() { formats::parse(object, &fields, kind.is_http)? } else { formats::unused() };
         let destination = (kind.parse)(object, &format)?;
         let headers = parse_headers(&destination.shared().headers)?;
-        let template = destination.template(expands_placeholders)?;
+        let template = destination.template()?;
         stored["headers"] = json!(destination.shared().headers);
         destination.normalize(&mut stored);
         series_fields::remove_defaults(&mut stored);
-        Ok(Self { kind, destination, format, template, expands_placeholders, headers, stored })
+        Ok(Self { kind, destination, format, template, headers, stored })
     }
 
     /// Serializes the target, including its secrets, in the form that [`OutputTarget::parse`] reads.
@@ -228,6 +221,8 @@ mod tests {
         let shown =
             json!({"uri": "mqtt://u:***@h/t", "headers": {"X-Site": "***"}, "mqttVersion": "mqtt3.1.1", "qos": 0});
         assert_eq!(reparsed.to_redacted_json(), shown);
+        let copied_header = parse(r#"{"uri":"https://a.example","headers":{"x-site":"***"}}"#).unwrap_err();
+        assert!(copied_header.starts_with("headers.x-site: has ***"), "{copied_header}");
     }
 
     #[test]

@@ -70,8 +70,8 @@ pub(super) trait Destination: Send + Sync {
     /// Gives the stored JSON its canonical form, and adds the defaults that responses show.
     fn normalize(&self, stored: &mut Value);
 
-    /// The part of the URI with placeholders, if it has any. See `OutputTarget::expands_placeholders`.
-    fn template(&self, _expands_placeholders: bool) -> Result<Option<Template>, InvalidInput> {
+    /// The part of the URI with placeholders, if it has any.
+    fn template(&self) -> Result<Option<Template>, InvalidInput> {
         Ok(None)
     }
 

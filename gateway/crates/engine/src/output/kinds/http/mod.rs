@@ -170,13 +170,13 @@ impl Destination for HttpDestination {
         stored["headers"] = headers.map(|(name, value)| (name.to_ascii_lowercase(), value.as_str())).collect();
     }
 
-    fn template(&self, expands_placeholders: bool) -> Result<Option<Template>, InvalidInput> {
+    fn template(&self) -> Result<Option<Template>, InvalidInput> {
         match self.request_uri.path_and_query() {
-            Some(path) if expands_placeholders && path.as_str().contains(TOKEN_PLACEHOLDER) => {
+            Some(path) if path.as_str().contains(TOKEN_PLACEHOLDER) => {
                 Err(InvalidInput::new("token", "is required, because the uri contains {token}"))
             }
-            Some(path) if expands_placeholders => Template::parse(path.as_str(), TemplateKind::Url),
-            _ => Ok(None),
+            Some(path) => Template::parse(path.as_str(), TemplateKind::Url),
+            None => Ok(None),
         }
     }
 

@@ -114,11 +114,11 @@ impl Destination for MqttDestination {
         stored["qos"] = self.address.qos.into();
     }
 
-    fn template(&self, expands_placeholders: bool) -> Result<Option<Template>, InvalidInput> {
+    fn template(&self) -> Result<Option<Template>, InvalidInput> {
         // The topic is taken from the URI, where a literal brace is still percent-encoded.
         match self.config.uri.splitn(4, '/').nth(3) {
-            Some(topic) if expands_placeholders => Template::parse(topic, TemplateKind::MqttTopic),
-            _ => Ok(None),
+            Some(topic) => Template::parse(topic, TemplateKind::MqttTopic),
+            None => Ok(None),
         }
     }
 

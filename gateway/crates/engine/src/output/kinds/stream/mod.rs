@@ -94,8 +94,7 @@ impl Destination for StreamDestination {
         stored["retained"] = self.address.retained.into();
     }
 
-    /// The topics of streams have had placeholders in every release.
-    fn template(&self, _expands_placeholders: bool) -> Result<Option<Template>, InvalidInput> {
+    fn template(&self) -> Result<Option<Template>, InvalidInput> {
         Template::parse(&self.address.topic, TemplateKind::StreamTopic)
     }
 
