@@ -8,9 +8,6 @@
 //! remains ambiguous is an error that names an option. The rows may be in any order, so the samples are kept in memory
 //! and sorted.
 //!
-//! Earlier releases read only files whose headers name the values, ignored their other columns, and took a repeated
-//! local time for the first. Such files must keep working, so for them these two doubts are only warnings.
-//!
 //! [`PlainRows`] and [`PlainColumns`] read a file without times, such as a lookup table, with the same two passes.
 
 mod cells;
@@ -246,38 +243,29 @@ impl<'a> CsvFile<'a> {
 
         let SecondPass { readers, mut samples, repeated_hours, .. } = pass;
         let unsettled_line = repeated_hours.resolve(&mut samples, options.repeated_hour)?;
-        let mut warnings = self.check_doubts(selection.series, unsettled_line)?;
+        self.check_doubts(selection.series, unsettled_line)?;
         // A stable sort allocates a buffer even if there is nothing to do.
         if !samples.is_sorted_by_key(|sample| sample.time_ms) {
             samples.sort_by_key(|sample| sample.time_ms);
         }
+        let mut warnings = Vec::new();
         let formats = readers.into_iter().map(|reader| reader.finish(&mut warnings)).collect();
         let Timeline { example: time_example, uses_default_zone, .. } = timeline;
         Ok(CsvTable { samples, formats, time_example, uses_default_zone, warnings })
     }
 
-    /// Refuses what the file has not settled. Returns warnings instead if the headers name all selected values.
-    fn check_doubts(&self, selected: &[usize], unsettled_line: Option<usize>) -> Result<Vec<String>, String> {
+    /// Refuses what the file has not settled.
+    fn check_doubts(&self, selected: &[usize], unsettled_line: Option<usize>) -> Result<(), String> {
         let selected = Vec::from_iter(selected.iter().map(|index| &self.series[*index]));
-        let mut doubts = Vec::new();
         if let Some(doubt) = self.possible_labels.as_ref().and_then(|labels| describe_labels(labels, &selected)) {
-            doubts.push((doubt, "for now, its sensors are not kept apart"));
+            return Err(doubt);
         }
-        if let Some(line) = unsettled_line {
-            let doubt = format!(
+        match unsettled_line {
+            Some(line) => Err(format!(
                 "line {line}: this time occurs twice when the clocks go back; set --repeated-hour to first or second"
-            );
-            doubts.push((doubt, "it is read as the first"));
+            )),
+            None => Ok(()),
         }
-        let are_named = selected.iter().all(|series| (self.hints.is_value)(&series.column));
-        let mut warnings = Vec::new();
-        for (doubt, assumption) in doubts {
-            if !are_named {
-                return Err(doubt);
-            }
-            warnings.push(format!("{doubt}; {assumption}"));
-        }
-        Ok(warnings)
     }
 }
 

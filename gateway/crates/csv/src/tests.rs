@@ -171,8 +171,8 @@ fn a_column_of_texts_separates_sensors_or_is_refused() {
     let error = read_numbers("time,device,raum,t\n2026-12-05,pi,hall,1\n2026-12-06,pi,bath,2").unwrap_err();
     assert!(error.ends_with("add --group-by 'device,raum' if so, or --group-by 'device' if not"), "{error}");
     assert_eq!(values(unclear)[..2], ["raum: \"hall\"", "t: 1"]);
-    let (_, warnings) = read_numbers(&unclear.replace(",t\n", ",hall/t\n")).unwrap();
-    assert!(warnings[0].starts_with("'raum' may tell sensors apart"), "{warnings:?}");
+    let error = read_numbers(&unclear.replace(",t\n", ",hall/t\n")).unwrap_err();
+    assert!(error.starts_with("'raum' may tell sensors apart"), "{error}");
     let (grouped, warnings) = read_with(unclear, &json!({"groupBy": ["Raum"]})).unwrap();
     assert!(grouped[1].ends_with("bath t: 2") && warnings.is_empty(), "{grouped:?}");
     let (joined, _) = read_with("time,host,t\n2026-12-05,pi,1", &json!({"groupBy": [""]})).unwrap();
@@ -324,9 +324,7 @@ fn the_repeated_hour_is_read_in_either_order() {
     for (pass, expected) in [("first", "2026-10-25T00:30 v: 1"), ("second", "2026-10-25T01:30 v: 1")] {
         assert_eq!(read_with(lone, &json!({"repeatedHour": pass})), Ok((vec![expected.to_owned()], Vec::new())));
     }
-    let (samples, warnings) = read_with("time,a/v\n2026-10-25 02:30,1", &json!({})).unwrap();
-    assert_eq!(samples, ["2026-10-25T00:30 a/v: 1"]);
-    assert!(warnings[0].starts_with("line 2: this time occurs twice"), "{warnings:?}");
+    assert_refused("time,a/v\n2026-10-25 02:30,1", "line 2: this time occurs twice");
     let shuffled = ["02:30", "02:00", "02:45", "02:15", "02:50"].map(|time| format!("2026-10-25 {time},1"));
     assert_refused(&format!("time,v\n{}", shuffled.join("\n")), "line 5: this hour occurs twice");
 }

@@ -89,10 +89,14 @@ fn the_repeated_hour_follows_the_order_of_the_rows() {
     assert_eq!(samples, ["00:30 device/battery 1", "01:00 device/battery 2", "01:30 device/battery 3"]);
     let hourly = describe("time,b\n2026-10-25 02:00,1\n2026-10-25 02:00,2\n2026-10-25 03:00,3");
     assert_eq!(hourly, ["00:00 device/battery 1", "01:00 device/battery 2", "02:00 device/battery 3"]);
-    let duplicate = describe("time,b\n2026-10-25 02:00,1\n2026-10-25 02:00,1\n2026-10-25 02:30,2");
-    assert_eq!(duplicate, ["00:00 device/battery 1", "00:00 device/battery 1", "00:30 device/battery 2"]);
-    let row_per_value = describe("time,b,t\n2026-10-25 02:00,1,\n2026-10-25 02:00,,2");
-    assert_eq!(row_per_value, ["00:00 device/battery 1", "00:00 inside/temperature 2"]);
+    // Neither a duplicate nor a row for another value shows where the second pass starts.
+    for unsettled in [
+        "time,b\n2026-10-25 02:00,1\n2026-10-25 02:00,1\n2026-10-25 02:30,2",
+        "time,b,t\n2026-10-25 02:00,1,\n2026-10-25 02:00,,2",
+    ] {
+        let error = read(unsettled).err().unwrap();
+        assert!(error.starts_with("line 2: this time occurs twice"), "{error}");
+    }
 }
 
 #[test]
