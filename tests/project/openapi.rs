@@ -28,7 +28,7 @@ fn resolve_ref<'d>(document: &'d Value, value: &'d Value) -> &'d Value {
 fn operations(document: &Value) -> Vec<Operation> {
     let mut operations = Vec::new();
     for (path, item) in document["paths"].as_object().unwrap() {
-        let item = resolve_ref(document, item).as_object().unwrap();
+        let item = item.as_object().unwrap();
         let is_uri = path.starts_with("/ngsi-ld/") && !path.contains("Contexts");
         let path = path.split('/').map(|segment| match segment {
             "{id}" if is_uri => "urn:a:999",

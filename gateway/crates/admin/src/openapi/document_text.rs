@@ -50,7 +50,9 @@ fn edit_object(document: &mut String, path: &[&str], edit: impl FnOnce(&mut Vec<
     }
     edit(&mut entries);
     let texts: Vec<_> = entries.into_iter().map(|entry| entry.text).collect();
-    *document = document.replacen(old, &format!("{{\n{}\n{indent}}}", texts.join(",\n")), 1);
+    // Two objects can have the same text, so the position identifies this one.
+    let position = document.substr_range(old).unwrap();
+    document.replace_range(position, &format!("{{\n{}\n{indent}}}", texts.join(",\n")));
 }
 
 /// Writes `value` on one line if it fits, and otherwise with a line for each entry.

@@ -9,6 +9,7 @@ use tidegate_server::http::openapi::{SchemaBuilder, SchemaSource};
 use tidegate_server::http::routes::RouteDescription;
 
 use super::document_text::{retain_entries, set_entries};
+use super::portable_schemas::to_portable;
 use super::spec_schemas;
 use super::type_schemas::TypeSchemas;
 use crate::routes::{DeclaredPath, families};
@@ -34,10 +35,10 @@ fn openapi_document_is_up_to_date() {
 
 fn regenerate(text: &str) -> String {
     let mut types = TypeSchemas::new();
-    let paths = generate_paths(&mut |contract, source: &SchemaSource| types.build(&contract, source));
+    let paths = generate_paths(&mut |contract, source: &SchemaSource| to_portable(types.build(&contract, source)));
     let mut schemas = types.into_named();
     for (name, schema) in spec_schemas::schemas() {
-        assert!(schemas.insert(name.to_owned(), schema).is_none(), "two types have the schema name {name}");
+        assert!(schemas.insert(name.clone(), schema).is_none(), "two types have the schema name {name}");
     }
     check_foreign_schemas_are_kept(&serde_json::from_str(text).unwrap(), &schemas);
 
@@ -45,7 +46,8 @@ fn regenerate(text: &str) -> String {
     set_entries(&mut text, &["info"], [("version", json!(env!("CARGO_PKG_VERSION")))]);
     set_entries(&mut text, &["paths"], paths.clone());
     set_entries(&mut text, &["components", "schemas"], schemas);
-    set_security(&mut text);
+    set_ids_and_security(&mut text);
+    rewrite_unportable_schemas(&mut text);
 
     let document: Value = serde_json::from_str(&text).unwrap();
     for (path, item) in &paths {
@@ -78,28 +80,53 @@ fn generate_paths(build: &mut SchemaBuilder<'_>) -> Map<String, Value> {
             item[method.to_ascii_lowercase()] = describe().render(build);
         }
         for (method, access) in methods {
-            item[method.to_ascii_lowercase()]["security"] = access.to_openapi();
+            let operation = &mut item[method.to_ascii_lowercase()];
+            operation["operationId"] = operation_id(method, &path).into();
+            operation["security"] = access.to_openapi();
         }
         paths.insert(path, item);
     }
     paths
 }
 
-/// Gives the operations that are described by hand the access that their routes declare.
-fn set_security(text: &mut String) {
+/// The method and the words of the path, such as `getRulesByName`. So an id is as stable as its path.
+fn operation_id(method: &str, path: &str) -> String {
+    let path = path.strip_prefix("/tidegate/v1").unwrap_or(path).replace('{', "by/");
+    let mut id = method.to_ascii_lowercase();
+    for word in path.split(|char: char| !char.is_ascii_alphanumeric()).filter(|word| !word.is_empty()) {
+        id += &word[..1].to_ascii_uppercase();
+        id += &word[1..];
+    }
+    id
+}
+
+/// Gives the operations that are described by hand their ids, and the access that their routes declare.
+fn set_ids_and_security(text: &mut String) {
     let document: Value = serde_json::from_str(text).unwrap();
-    for DeclaredPath { path, methods, .. } in families().into_iter().flat_map(|family| family.paths) {
-        let Some(item) = document["paths"].get(&path) else { continue };
-        let location =
-            reference_pointer(item).map_or(vec!["paths", &path], |pointer| pointer[1..].split('/').collect());
-        for (method, access) in methods {
-            let method = method.to_ascii_lowercase();
-            let security = access.to_openapi();
-            if resolve(&document, item)[&method]["security"] != security {
-                set_entries(text, &[&location[..], &[&method]].concat(), [("security", security)]);
-            }
+    let mut set_field = |path: &str, method: &str, name: &str, value: Value| {
+        if document["paths"][path][method][name] != value {
+            set_entries(text, &["paths", path, method], [(name, value)]);
+        }
+    };
+    for (path, item) in document["paths"].as_object().unwrap() {
+        for method in item.as_object().unwrap().keys().filter(|name| *name != "parameters") {
+            set_field(path, method, "operationId", operation_id(method, path).into());
         }
     }
+    let declared = families().into_iter().flat_map(|family| family.paths);
+    for DeclaredPath { path, methods, .. } in declared.filter(|route| document["paths"].get(&route.path).is_some()) {
+        for (method, access) in methods {
+            set_field(&path, &method.to_ascii_lowercase(), "security", access.to_openapi());
+        }
+    }
+}
+
+/// Leaves the other schemas alone, so that those which are written by hand keep their layout.
+fn rewrite_unportable_schemas(text: &mut String) {
+    let document: Value = serde_json::from_str(text).unwrap();
+    let schemas = &document["components"]["schemas"];
+    let portable = schemas.as_object().unwrap().iter().map(|(name, schema)| (name, to_portable(schema.clone())));
+    set_entries(text, &["components", "schemas"], portable.filter(|(name, schema)| schemas[*name] != *schema));
 }
 
 /// Returns the JSON pointers of the components that the `pending` values refer to, directly or through others.

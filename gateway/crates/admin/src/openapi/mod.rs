@@ -1,13 +1,15 @@
 //! `/openapi.json`: the OpenAPI 3.1 description of the HTTP API.
 //!
 //! A test generates the paths of `/tidegate/v1` and their schemas from the routes and their types. The other APIs are
-//! described by hand, because their handlers stream their input and respond with stored text. Only their `security` is
-//! generated.
+//! described by hand, because their handlers stream their input and respond with stored text. Only their `security` and
+//! `operationId` are generated.
 
 #[cfg(test)]
 mod document_text;
 #[cfg(test)]
 mod generator;
+#[cfg(test)]
+mod portable_schemas;
 #[cfg(test)]
 mod spec_schemas;
 #[cfg(test)]
@@ -87,12 +89,8 @@ mod tests {
     #[test]
     fn documented_routes_match_the_router() {
         let document = parse_document();
-        let documented: BTreeMap<_, _> = document["paths"]
-            .as_object()
-            .unwrap()
-            .iter()
-            .map(|(path, item)| (path.clone(), methods(resolve(&document, item))))
-            .collect();
+        let documented: BTreeMap<_, _> =
+            document["paths"].as_object().unwrap().iter().map(|(path, item)| (path.clone(), methods(item))).collect();
         let routed: BTreeMap<_, _> = families()
             .into_iter()
             .flat_map(|family| family.paths)
@@ -183,6 +181,22 @@ mod tests {
         let defined = defined.iter().map(String::as_str).collect();
         let mismatched: Vec<_> = used.symmetric_difference(&defined).collect();
         assert!(mismatched.is_empty(), "{mismatched:?}");
+    }
+
+    #[test]
+    fn each_operation_has_its_own_id() {
+        let document = parse_document();
+        let mut ids = BTreeSet::new();
+        for (path, item) in document["paths"].as_object().unwrap() {
+            for method in methods(item) {
+                let id = item[method.to_ascii_lowercase()]["operationId"].as_str().unwrap();
+                assert!(ids.insert(id), "{method} {path} has the same id as another operation: {id}");
+            }
+        }
+        // Generated clients have these as the names of functions.
+        for id in ["postSubscriptions", "putRulesByName", "postNotification2Token", "getNgsiLdV1EntitiesById"] {
+            assert!(ids.contains(id), "{id}");
+        }
     }
 
     #[test]

@@ -10,6 +10,7 @@ use tidegate_core::site::SiteSettings;
 use tidegate_engine::output;
 use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_rules::spec::RuleSpec;
+use tidegate_server::http::openapi::component;
 
 use crate::api::outputs::queues::spec::OutputQueueSpec;
 
@@ -20,9 +21,11 @@ fn allow_other_fields(mut schema: Value) -> Value {
 }
 
 /// Routes refer to these with `component`.
-pub(super) fn schemas() -> [(&'static str, Value); 9] {
-    let target = json!({"description": "Where and how an output sends.", "anyOf": output::kinds::schemas()});
-    let mut schemas = [
+pub(super) fn schemas() -> Vec<(String, Value)> {
+    let targets: Vec<_> = output::kinds::schemas().into_iter().map(name_target).collect();
+    let references: Vec<_> = targets.iter().map(|(name, _)| component(name)).collect();
+    let target = json!({"description": "Where and how an output sends.", "anyOf": references});
+    let named = [
         ("NewBridge", allow_other_fields(BridgeDefinition::schema().clone())),
         ("NewChart", allow_other_fields(spec::schema::<ChartSpec>())),
         ("NewDeviceSettings", allow_other_fields(spec::schema::<DeviceSettings>())),
@@ -33,10 +36,18 @@ pub(super) fn schemas() -> [(&'static str, Value); 9] {
         ("OutputQueue", allow_other_fields(spec::schema::<OutputQueueSpec>())),
         ("PushTarget", target),
     ];
+    let mut schemas: Vec<_> =
+        named.into_iter().map(|(name, schema)| (name.to_owned(), schema)).chain(targets).collect();
     for (_, schema) in &mut schemas {
         spec::transform(schema, adapt_to_api);
     }
     schemas
+}
+
+/// Turns the title of a kind of output into a schema name. Generators of clients would name its class after the title.
+fn name_target(mut schema: Value) -> (String, Value) {
+    let title = schema.as_object_mut().unwrap().remove("title").unwrap();
+    (format!("{}Target", title.as_str().unwrap().replace(' ', "")), schema)
 }
 
 fn adapt_to_api(keywords: &mut Map<String, Value>) {

@@ -86,7 +86,7 @@ struct StreamRecords {
 
 /// All latest values, or a page of them.
 #[derive(Serialize, JsonSchema)]
-struct StreamLatest {
+struct StreamLatestValues {
     values: Vec<StreamValue>,
     /// Whether another page follows. Present only in paginated responses.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -243,7 +243,7 @@ fn describe_list_latest() -> Operation {
         )
         .parameter(Parameter::query("max", max).schema(json!({"type": "integer", "minimum": 1, "maximum": 1000})))
         .parameter(Parameter::query("after", "The cursor from the previous page's `next`."))
-        .response(200, "The latest value of each topic that has one.", schema::<StreamLatest>())
+        .response(200, "The latest value of each topic that has one.", schema::<StreamLatestValues>())
         .errors(&[404, 422])
 }
 
@@ -259,7 +259,7 @@ async fn list_latest(
     key_validation::check_key_filter(filter)?;
     let Some(LatestPageRequest { after, max }) = LatestPageRequest::parse(&query)? else {
         let values = stream.live.latest(filter).iter().map(rendering::render_latest_value).collect();
-        return Ok(ok(&StreamLatest { values, more: None, next: None }));
+        return Ok(ok(&StreamLatestValues { values, more: None, next: None }));
     };
     let (values, after) = stream.live.latest_page(filter, after, max);
     let values = values.iter().map(rendering::render_latest_value).collect();
@@ -268,7 +268,7 @@ async fn list_latest(
         let query = LatestPageRequest { after, max }.to_query_string(filter);
         format!("{}{STREAMS_PATH}/{name}/latest?{query}", caller.base_url)
     });
-    Ok(ok(&StreamLatest { values, more: Some(has_more), next }))
+    Ok(ok(&StreamLatestValues { values, more: Some(has_more), next }))
 }
 
 /// Looks up the stream and checks that the caller's tenant may use it.
