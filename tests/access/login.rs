@@ -134,7 +134,7 @@ async fn each_method_needs_its_own_kind_of_credentials() {
         gateway.call(method, LOGIN).bearer("a.b.c").await.expect_error(401, "not valid");
     }
     let password = json!({"password": "another-one"});
-    gateway.put("/user/currentUser", &password).bearer(&token).await.expect_error(403, "cannot set a password");
+    gateway.put("/user/edge/users/admin", &password).bearer(&token).await.expect_error(403, "cannot set a password");
 }
 
 #[tokio::test]

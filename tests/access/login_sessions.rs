@@ -116,7 +116,7 @@ async fn users_end_their_own_sessions_and_administrators_those_of_their_tenant()
     let stream = LiveStream::try_open(&gateway, &format!("Bearer {token}"), "overview=true").await.unwrap();
     let (_, table, _) = gateway.run(&["session", "list"], "");
     assert!(table.contains(&format!("{}  ann    phone", anns.id)), "{table}");
-    let (succeeded, _, stderr) = gateway.run(&["session", "end", &anns.id], "");
+    let (succeeded, _, stderr) = gateway.run(&["session", "delete", &anns.id], "");
     assert!(succeeded, "{stderr}");
     stream.wait_for_end().await;
     anns.assert_ended(&gateway).await;

@@ -217,7 +217,7 @@ async fn purge_deletes_all_data_of_a_tenant() {
     gateway.delete(&format!("{TENANTS}/plant2")).await.expect_error(404, "no such tenant");
     let url = format!("http://{}", gateway.addr);
     let rest_env = [("TIDEGATE_URL", url.as_str()), ("TIDEGATE_USER", USER), ("TIDEGATE_PASSWORD", PASSWORD)];
-    assert!(run_tenant_command(&gateway, &["remove", "plant2", "--purge"], &rest_env, "purge").await.0);
+    assert!(run_tenant_command(&gateway, &["delete", "plant2", "--purge"], &rest_env, "purge").await.0);
     gateway.delete(&format!("{TENANTS}/plant3?purge=true")).await.expect_error(404, "no such tenant");
     eventually("the events are deleted", async || {
         (gateway.metric("tidegate_objects_deleted_total").await >= 2.0).then_some(())
@@ -251,7 +251,7 @@ async fn tenant_command_works_offline_and_over_rest() {
     let url = format!("http://{}", gateway.addr);
     let rest_env = [("TIDEGATE_URL", url.as_str()), ("TIDEGATE_USER", USER), ("TIDEGATE_PASSWORD", PASSWORD)];
     let data = gateway.data_dir().to_str().unwrap().to_owned();
-    let (succeeded, out, stderr) = run_tenant_command(&gateway, &["add", "plant1"], &rest_env, "add").await;
+    let (succeeded, out, stderr) = run_tenant_command(&gateway, &["create", "plant1"], &rest_env, "add").await;
     assert!(succeeded, "{stderr}");
     let password = out.split_once(" is ").unwrap().1.split(' ').next().unwrap();
     gateway.get("/user/currentUser").user("plant1/admin", password).await.expect(200);
@@ -260,24 +260,28 @@ async fn tenant_command_works_offline_and_over_rest() {
 
     gateway.stop().await;
     let password_env = [("TIDEGATE_NEW_PASSWORD", PASSWORD)];
-    let (succeeded, out, stderr) =
-        run_tenant_command(&gateway, &["--data", &data, "add", "plant2", "--admin", "boss"], &password_env, "plant2")
-            .await;
+    let (succeeded, out, stderr) = run_tenant_command(
+        &gateway,
+        &["--data", &data, "create", "plant2", "--admin", "boss"],
+        &password_env,
+        "plant2",
+    )
+    .await;
     assert!(succeeded && out.is_empty(), "{out}{stderr}");
     let (succeeded, _, stderr) =
-        run_tenant_command(&gateway, &["--data", &data, "add", "Plant"], &password_env, "bad").await;
+        run_tenant_command(&gateway, &["--data", &data, "create", "Plant"], &password_env, "bad").await;
     assert!(!succeeded && stderr.contains("lowercase letters"), "{stderr}");
     let (succeeded, _, stderr) =
-        run_tenant_command(&gateway, &["--data", &data, "remove", "plant1"], &[], "remove").await;
+        run_tenant_command(&gateway, &["--data", &data, "delete", "plant1"], &[], "remove").await;
     assert!(succeeded, "{stderr}");
-    let (succeeded, _, stderr) = run_tenant_command(&gateway, &["--data", &data, "remove", "edge"], &[], "edge").await;
+    let (succeeded, _, stderr) = run_tenant_command(&gateway, &["--data", &data, "delete", "edge"], &[], "edge").await;
     assert!(!succeeded && stderr.contains("cannot be removed"), "{stderr}");
     gateway.start_process().await;
     gateway.get("/user/currentUser").user("plant2/boss", PASSWORD).await.expect(200);
     gateway.get("/user/currentUser").user("plant1/admin", password).await.expect_error(401, "Bad credentials");
     let (_, list, _) = run_tenant_command(&gateway, &["list"], &rest_env, "list").await;
     assert_eq!(list, "edge\nplant2\n");
-    assert!(run_tenant_command(&gateway, &["remove", "plant2"], &rest_env, "remove_rest").await.0);
+    assert!(run_tenant_command(&gateway, &["delete", "plant2"], &rest_env, "remove_rest").await.0);
     gateway.get("/user/currentUser").user("plant2/boss", PASSWORD).await.expect_error(401, "Bad credentials");
 }
 

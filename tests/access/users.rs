@@ -78,10 +78,10 @@ async fn changes_apply_immediately_and_survive_a_restart() {
     let update_self = |body: Value| gateway.put("/user/currentUser", &body).user("edge/ann", "another horse");
     update_self(json!({"roles": ["ROLE_INVENTORY_ADMIN"]})).await.expect_error(422, "roles");
     update_self(json!({"userName": "bob"})).await.expect_error(422, "userName");
-    let changed = update_self(json!({"password": "a third horse", "email": "a@b"})).await.expect(200).json();
+    update_self(json!({"password": "a third horse"})).await.expect_error(422, "use PUT /user/currentUser/password");
+    let changed = update_self(json!({"email": "a@b"})).await.expect(200).json();
     assert_eq!(changed["email"], "a@b");
-    get_as_ann("another horse").await.expect_error(401, "Bad credentials");
-    get_as_ann("a third horse").await.expect_error(404, "Finding device data");
+    gateway.put("/user/edge/users/ann", &json!({"password": "a third horse"})).await.expect(200);
     let change = async |current: &str, new: &str| {
         let body = json!({"currentUserPassword": current, "newPassword": new});
         gateway.put("/user/currentUser/password", &body).user("edge/ann", "a third horse").await
@@ -243,7 +243,7 @@ async fn user_command_works_offline_and_over_rest() {
     let (succeeded, _, stderr) = run_user_command(&gateway, &["--data", &data, "list"], &rest_env, "locked").await;
     assert!(!succeeded && stderr.contains("the gateway is running, use --url"), "{stderr}");
     let (succeeded, out, stderr) =
-        run_user_command(&gateway, &["add", "ann", "--roles", "ROLE_ALARM_READ,ROLE_EVENT_READ"], &rest_env, "add")
+        run_user_command(&gateway, &["create", "ann", "--roles", "ROLE_ALARM_READ,ROLE_EVENT_READ"], &rest_env, "add")
             .await;
     assert!(succeeded, "{stderr}");
     let password = out.split_once(" is ").unwrap().1.split(' ').next().unwrap().to_owned();
@@ -253,40 +253,41 @@ async fn user_command_works_offline_and_over_rest() {
     assert!(succeeded && out.is_empty(), "{out}{stderr}");
     gateway.get("/user/currentUser").user("edge/ann", "correct horse").await.expect(200);
     for (change, roles) in [
-        (&["--add", "ROLE_ALARM_READ,ROLE_EVENT_READ"][..], "ROLE_EVENT_READ,ROLE_ALARM_READ"),
-        (&["--remove", "ROLE_EVENT_READ", "--add", "ROLE_ALARM_ADMIN"], "ROLE_ALARM_READ,ROLE_ALARM_ADMIN"),
+        (&["--add-roles", "ROLE_ALARM_READ,ROLE_EVENT_READ"][..], "ROLE_EVENT_READ,ROLE_ALARM_READ"),
+        (&["--remove-roles", "ROLE_EVENT_READ", "--add-roles", "ROLE_ALARM_ADMIN"], "ROLE_ALARM_READ,ROLE_ALARM_ADMIN"),
         (&[], "ROLE_ALARM_READ,ROLE_ALARM_ADMIN"),
-        (&["--set", "ROLE_EVENT_READ"], "ROLE_EVENT_READ"),
-        (&["--remove", "all"], ""),
+        (&["--roles", "ROLE_EVENT_READ"], "ROLE_EVENT_READ"),
+        (&["--remove-roles", "all"], ""),
     ] {
         let (succeeded, _, stderr) =
-            run_user_command(&gateway, &[&["roles", "ann"], change].concat(), &rest_env, "roles").await;
+            run_user_command(&gateway, &[&["update", "ann"], change].concat(), &rest_env, "roles").await;
         assert!(succeeded && stderr.contains("has no roles") == roles.is_empty(), "{stderr}");
         let ann = gateway.get("/user/edge/users/ann").await.expect(200).json();
         assert_eq!(role_ids(&ann).join(","), roles, "{change:?}");
     }
     let (succeeded, _, stderr) =
-        run_user_command(&gateway, &["roles", "ann", "--remove", "ROLE_ALARM_READ"], &rest_env, "not_held").await;
+        run_user_command(&gateway, &["update", "ann", "--remove-roles", "ROLE_ALARM_READ"], &rest_env, "not_held")
+            .await;
     assert!(
         !succeeded && stderr.contains("does not have the role \"ROLE_ALARM_READ\"; current roles: none"),
         "{stderr}"
     );
-    let (succeeded, _, stderr) = run_user_command(&gateway, &["add", "ann"], &rest_env, "twice").await;
+    let (succeeded, _, stderr) = run_user_command(&gateway, &["create", "ann"], &rest_env, "twice").await;
     assert!(!succeeded && stderr.contains("already exists"), "{stderr}");
 
     gateway.stop().await;
     let (succeeded, _, stderr) =
-        run_user_command(&gateway, &["--data", &data, "add", "bob", "--roles", "all"], &password_env, "bob").await;
+        run_user_command(&gateway, &["--data", &data, "create", "bob", "--roles", "all"], &password_env, "bob").await;
     assert!(succeeded, "{stderr}");
     let (succeeded, _, stderr) =
-        run_user_command(&gateway, &["--data", &data, "add", "cat"], &[("TIDEGATE_NEW_PASSWORD", "short")], "cat")
+        run_user_command(&gateway, &["--data", &data, "create", "cat"], &[("TIDEGATE_NEW_PASSWORD", "short")], "cat")
             .await;
     assert!(!succeeded && stderr.contains("at least 8 characters"), "{stderr}");
     let (succeeded, _, stderr) =
-        run_user_command(&gateway, &["--data", &data, "--tenant", "nowhere", "add", "cat"], &password_env, "tenant")
+        run_user_command(&gateway, &["--data", &data, "--tenant", "nowhere", "create", "cat"], &password_env, "tenant")
             .await;
     assert!(!succeeded && stderr.contains("no such tenant"), "{stderr}");
-    let (succeeded, _, stderr) = run_user_command(&gateway, &["--data", &data, "remove", "ann"], &[], "remove").await;
+    let (succeeded, _, stderr) = run_user_command(&gateway, &["--data", &data, "delete", "ann"], &[], "remove").await;
     assert!(succeeded, "{stderr}");
     let (_, list, _) = run_user_command(&gateway, &["--data", &data, "list"], &[], "list").await;
     let lines: Vec<_> = list.lines().map(|line| line.split('\t').next().unwrap()).collect();

@@ -23,7 +23,10 @@ fn words(line: &str) -> Vec<&str> {
 #[tokio::test]
 async fn subscriptions_are_listed_with_their_plugins_and_canaries() {
     let gateway = Gateway::shared().await;
-    assert_eq!(gateway.run(&["subscriptions"], ""), (true, String::new(), "there are no subscriptions\n".to_owned()));
+    assert_eq!(
+        gateway.run(&["subscription", "list"], ""),
+        (true, String::new(), "there are no subscriptions\n".to_owned())
+    );
     let device = gateway.device("pump").await;
     for _ in 0..2 {
         upload(&gateway, "hot", &component("threshold")).await.expect(201);
@@ -43,18 +46,18 @@ async fn subscriptions_are_listed_with_their_plugins_and_canaries() {
     let rows = |out: &str| -> Vec<Vec<String>> {
         out.lines().map(|line| words(line).into_iter().map(str::to_owned).collect()).collect()
     };
-    let (succeeded, out, error) = gateway.run(&["subscriptions"], "");
+    let (succeeded, out, error) = gateway.run(&["subscription", "list"], "");
     assert!(succeeded, "{error}");
     let table = rows(&out);
-    assert_eq!(table[0], ["ID", "TOPIC", "PERSISTENCE", "CONTEXT", "SOURCE", "APIS", "TYPES", "PLUGINS", "CANARY"]);
+    assert_eq!(table[0], ["ID", "QUEUE", "PERSISTENCE", "CONTEXT", "SOURCE", "APIS", "TYPES", "PLUGINS", "CANARY"]);
     assert_eq!(table[1][..5], [&*ids[0], "pumps", "persistent", "mo", &*device], "{out}");
     assert_eq!(table[1][5..], ["measurements", "-", "hot", "1,", "sampling", "-"], "{out}");
     assert_eq!(table[2], [&*ids[1], "all", "non-persistent", "tenant", "-", "events", "-", "-", "-"], "{out}");
     assert_eq!(table[3][5..], ["measurements", "t", "type-filter,", "fragments-to-copy", "-"], "{out}");
     assert!(gateway.run(&["plugin", "roll", &ids[0], "hot", "2", "--share", "0.25"], "").0);
-    let (_, out, _) = gateway.run(&["subscriptions"], "");
+    let (_, out, _) = gateway.run(&["subscription", "list"], "");
     assert!(out.lines().nth(1).unwrap().ends_with("  hot 2 on 0.25"), "{out}");
-    let (_, out, _) = gateway.run(&["subscriptions", "--json"], "");
+    let (_, out, _) = gateway.run(&["subscription", "list", "--json"], "");
     let all: Value = serde_json::from_str(&out).unwrap();
     assert_eq!(all["subscriptions"][0]["canary"]["version"], 2, "{all}");
     assert_eq!(all["subscriptions"][1].get("canary"), None, "{all}");
@@ -118,9 +121,9 @@ async fn command_exits_silently_on_a_closed_pipe() {
     gateway.subscribe(&measurement_subscription("Sub1", &device)).await;
     gateway.consumer("Sub1", "subA").await.close().await;
     for arguments in [
-        &["topics"][..],
-        &["consumers", "--json"],
-        &["subscriptions"],
+        &["queue", "list"][..],
+        &["consumer", "list", "--json"],
+        &["subscription", "list"],
         &["plugin", "list"],
         &["plugin", "show", "threshold", "--json"],
         &["plugin", "try", "sampling", "--settings", "{\"every\":1}"],

@@ -178,7 +178,7 @@ async fn list_supports_limits_and_filters() {
     }
     gateway.device("odd\u{1b}[2J").await;
     gateway.post("/inventory/managedObjects", &json!({"name": "no device"})).await.expect(201);
-    let (succeeded, table, stderr) = run_device(&gateway, &["list"], "");
+    let (succeeded, table, stderr) = run_device(&gateway, &["list", "--no-values"], "");
     assert!(succeeded && stderr.is_empty(), "{stderr}");
     let lines: Vec<Vec<_>> =
         table.lines().map(|line| line.split("  ").map(str::trim).filter(|cell| !cell.is_empty()).collect()).collect();
@@ -195,7 +195,7 @@ async fn list_supports_limits_and_filters() {
         (&["--query", "name eq 'pump*'"], &["pump1", "pump2"], false),
         (&["--query", "name eq 'pump*'", "pump2"], &["pump2"], false),
     ] {
-        let (succeeded, table, stderr) = run_device(&gateway, &[&["list"], flags].concat(), "");
+        let (succeeded, table, stderr) = run_device(&gateway, &[&["list", "--no-values"], flags].concat(), "");
         let shown: Vec<_> = table.lines().skip(1).map(|line| line.split_whitespace().nth(1).unwrap()).collect();
         assert_eq!(
             (succeeded, &*shown, stderr.contains("there are more than 2 devices")),

@@ -1,36 +1,28 @@
-//! What `tidegate device list` shows to people and to scripts.
+//! What `tidegate device list` shows.
 
 use serde_json::{Value, json};
 
-use super::shell::{assert_fails, assert_prints, lines_in_terminal, run};
+use super::shell::{assert_fails, assert_prints, run};
 use crate::devices::inputs::register_device;
 use crate::harness::Gateway;
 
-/// The header and the first row that a command prints to a terminal.
-fn table_in_terminal(gateway: &Gateway, arguments: &[&str]) -> String {
-    lines_in_terminal(gateway, arguments, 2).join("\n")
-}
-
 #[tokio::test]
-async fn terminal_shows_values_and_a_pipe_keeps_its_columns() {
+async fn list_shows_the_start_of_the_values_unless_an_option_says_otherwise() {
     let gateway = Gateway::shared().await;
     let id = register_device(&gateway, "Pump", "p1").await;
     let measurement = gateway.measure(&id, "t", 7).await;
 
-    let piped = run(&gateway, "device list");
-    assert!(piped.starts_with(&format!("ID SERIAL NAME TYPE AVAILABILITY LAST MESSAGE\n{id} p1 Pump")), "{piped}");
-    assert!(piped.ends_with("Z\n"), "the row ends with the time of the reading: {piped}");
-    let shown = table_in_terminal(&gateway, &["device", "list"]);
-    assert!(shown.contains("c8y_Reading.R=7"), "{shown}");
-    let shown = table_in_terminal(&gateway, &["device", "list", "--no-values"]);
-    assert!(shown.contains("AVAILABILITY"), "{shown}");
+    let table = run(&gateway, "device list --no-values");
+    assert!(table.starts_with(&format!("ID SERIAL NAME TYPE AVAILABILITY LAST MESSAGE\n{id} p1 Pump")), "{table}");
+    assert!(table.ends_with("Z\n"), "the row ends with the time of the reading: {table}");
+    assert_prints(&gateway, "device list", "c8y_Reading.R=7");
 
     let series: Value = (0..1000).map(|number| (format!("s{number}"), json!({"value": 1}))).collect();
     let wide = json!({"source": {"id": id}, "type": "t", "time": measurement["time"], "n".repeat(100): series});
     gateway.post_measurement(&wide).await.expect(201);
     assert_prints(&gateway, "device list --values", "…\n");
-    let shown = table_in_terminal(&gateway, &["device", "list"]);
-    assert!(shown.ends_with('…') && shown.len() < 300, "{shown}");
+    let shown = run(&gateway, "device list");
+    assert!(shown.ends_with("…\n") && shown.len() < 300, "{shown}");
 }
 
 #[tokio::test]

@@ -45,9 +45,8 @@ async fn queues_subscriptions_and_consumers_are_shown_and_deleted() {
     for queue in ["doors", "pumps"] {
         gateway.consumer(queue, "archive").await.close().await;
     }
-    for (noun, released) in [("queue", "topics"), ("subscription", "subscriptions"), ("consumer", "consumers")] {
+    for noun in ["queue", "subscription", "consumer"] {
         assert_prints(&gateway, &format!("{noun} list"), "QUEUE PERSISTENCE");
-        assert_prints(&gateway, released, "TOPIC PERSISTENCE");
     }
     run(&gateway, "queue update doors --on-full park");
     assert_prints(&gateway, "queue show doors", "on full: park");
@@ -60,10 +59,8 @@ async fn queues_subscriptions_and_consumers_are_shown_and_deleted() {
 
     assert_prints(&gateway, &format!("subscription show {id}"), "apis: events");
     assert_eq!(run(&gateway, &format!("subscription delete {id} --json")), "");
-    for (command, term) in [("subscription delete --queue", "queue"), ("subscriptions remove --topic", "topic")] {
-        gateway.subscribe(&tenant_subscription("doors", &["events"])).await;
-        assert_prints(&gateway, &format!("{command} doors"), &format!("of {term} doors"));
-    }
+    gateway.subscribe(&tenant_subscription("doors", &["events"])).await;
+    assert_prints(&gateway, "subscription delete --queue doors", "of queue doors");
     assert_eq!(run_json(&gateway, "subscription list"), json!({"subscriptions": []}));
 }
 

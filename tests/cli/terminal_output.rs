@@ -43,6 +43,7 @@ async fn payloads_and_names_cannot_forge_lines() {
         "input samples rooms --json",
         "mqtt retained",
         "device list",
+        "device list --no-values",
         "device list --json",
         "listen --subscription Sub1 --subscriber reader --count 1",
         "listen --subscription Sub1 --subscriber reader --count 1 --raw",

@@ -263,7 +263,7 @@ async fn cli_manages_api_clients() {
     gateway.put("/tidegate/v1/streams/weather", &json!({})).await.expect(201);
     let run = |arguments: &[&str]| gateway.run(&[&["api-client"], arguments].concat(), "");
     let topics = ["--publish", "weather/a/#", "--subscribe", "/tt/weather/#", "--subscribe", "news/+/#"];
-    let (succeeded, key, text) = run(&[&["add", "plant"], &topics[..]].concat());
+    let (succeeded, key, text) = run(&[&["create", "plant"], &topics[..]].concat());
     assert!(succeeded && text.contains("not shown again"), "{text}");
     assert!(text.contains("no stream news") && !text.contains("weather"), "{text}");
     gateway.request_rest_token(key.trim_end(), &json!({"tenant": "plant"})).await.expect(200);
@@ -273,25 +273,25 @@ async fn cli_manages_api_clients() {
         rows,
         [vec!["ID", "KEY", "PUBLISH", "SUBSCRIBE"], vec!["plant", "yes", "weather/a/#", "weather/#", "news/+/#"]]
     );
-    assert!(run(&[&["add", "plant"], &topics[..]].concat()).2.contains("already exists"));
+    assert!(run(&[&["create", "plant"], &topics[..]].concat()).2.contains("already exists"));
 
-    assert!(run(&["allow", "plant", "--nothing"]).0);
+    assert!(run(&["update", "plant", "--nothing"]).0);
     assert_eq!(gateway.get(&format!("{CLIENTS}/plant")).await.expect(200).json()["acl"], json!([]));
     let (succeeded, new, _) = run(&["key", "plant"]);
     assert!(succeeded && new != key);
     gateway.request_rest_token(key.trim_end(), &json!({"tenant": "plant"})).await.expect_error(401, "API key is wrong");
     let (_, json, _) = run(&["list", "--json"]);
     assert_eq!(serde_json::from_str::<Value>(&json).unwrap()["apiClients"][0]["id"], "plant");
-    assert!(run(&["remove", "plant"]).0);
+    assert!(run(&["delete", "plant"]).0);
     assert!(run(&["list"]).2.contains("no API clients"));
 
     for (arguments, text) in [
-        (&["add", "plant"][..], "--publish"),
-        (&["add", "plant", "--publish", "weather"], "a stream name and a topic"),
-        (&["add", "Plant", "--nothing"], "id: must have"),
-        (&["allow", "plant", "--nothing"], "no API client plant"),
+        (&["create", "plant"][..], "--publish"),
+        (&["create", "plant", "--publish", "weather"], "a stream name and a topic"),
+        (&["create", "Plant", "--nothing"], "id: must have"),
+        (&["update", "plant", "--nothing"], "no API client plant"),
         (&["key", "plant"], "no such API client"),
-        (&["remove", "plant"], "no such API client"),
+        (&["delete", "plant"], "no such API client"),
     ] {
         let (succeeded, _, error) = run(arguments);
         assert!(!succeeded && error.contains(text), "{arguments:?}: {error}");

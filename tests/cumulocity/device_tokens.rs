@@ -111,7 +111,6 @@ async fn a_token_cannot_set_a_password() {
     let token = device_token(&gateway, "edge/admin").await;
     let password = json!({"password": "second-password"});
     for call in [
-        gateway.put("/user/currentUser", &password),
         gateway.put("/user/edge/users/admin", &password),
         gateway.post("/user/edge/users", &json!({"userName": "ann", "password": "second-password"})),
         gateway.post("/tidegate/v1/tenants", &json!({"id": "plant1"})),

@@ -430,7 +430,7 @@ async fn close_code_1009_is_reported() {
     consumer.close_with(1009).await;
     let bytes = eventually("the refused size is reported", async || refused_bytes("subA").await).await;
     assert!(bytes > 300_000, "{bytes}");
-    let (_, out, _) = gateway.run(&["consumers", "--topic", "Sub1"], "");
+    let (_, out, _) = gateway.run(&["consumer", "list", "--queue", "Sub1"], "");
     assert!(out.contains(&format!("refuses {bytes} bytes")), "{out}");
     let warned = async || gateway.stderr().contains("rejects a message of this size").then_some(());
     eventually("the warning is logged", warned).await;

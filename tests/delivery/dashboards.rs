@@ -134,7 +134,7 @@ async fn reader_can_do_nothing_else_and_leaves_places_for_durable_consumers() {
     let topic = gateway.get("/tidegate/v1/topics/persistent/live").await.expect(200).json();
     let mut names = topic["consumers"].as_array().unwrap().iter().map(|consumer| consumer["name"].as_str().unwrap());
     let name = names.find(|name| name.starts_with("b~")).unwrap();
-    assert!(gateway.run(&["consumers", "--topic", "live", "remove", name], "").0);
+    assert!(gateway.run(&["consumer", "--queue", "live", "delete", name], "").0);
     assert_eq!(second.disconnected().await.reason_code, 0x98);
 
     gateway.put("/user/edge/users/dashboard", &json!({"roles": []})).await.expect(200);

@@ -106,6 +106,18 @@ async fn a_hung_member_is_disconnected() {
 }
 
 #[tokio::test]
+async fn a_puback_with_an_error_code_also_rejects_a_message_with_header_lines() {
+    let gateway = Gateway::shared().await;
+    let [pump, _] = set_up(&gateway).await;
+    let mut client = subscriber(&gateway, Mqtt5Login::new("me"), "$share/me/notification2/Sub1").await;
+    gateway.measure(&pump, "t", 7).await;
+    let message = client.message().await;
+    client.send(&MqttPubAck { reason_code: 0x99, ..MqttPubAck::new_success(message.packet_id.unwrap()) }).await;
+    gateway.wait_for_backlog("Sub1", "me", 0).await;
+    assert_eq!(Vec::from_iter(dead_letters(&gateway, CONSUMER).await.into_keys()), [7]);
+}
+
+#[tokio::test]
 async fn a_rejection_that_cannot_be_stored_holds_back_no_other_message() {
     let faults = FaultSwitches::new();
     let gateway = faults.gateway().start().await;

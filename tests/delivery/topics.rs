@@ -392,7 +392,7 @@ async fn topics_and_consumers_commands_match_the_api() {
         runs += 1;
         gateway.command(arguments, &env, &format!("run{runs}")).await
     };
-    let (succeeded, out, stderr) = run(&["topics"]).await;
+    let (succeeded, out, stderr) = run(&["queue", "list"]).await;
     assert!(succeeded, "{stderr}");
     let lines: Vec<Vec<&str>> = out.lines().map(|line| line.split_whitespace().collect()).collect();
     assert_eq!(lines.len(), 3, "{out}");
@@ -403,8 +403,8 @@ async fn topics_and_consumers_commands_match_the_api() {
     assert!(lengths.iter().all(|length| *length == lengths[0]), "{out}");
 
     let (_, out, stderr) = run(&[
-        "topics",
-        "set",
+        "queue",
+        "update",
         "pumps",
         "--quota-bytes",
         "5000",
@@ -420,29 +420,29 @@ async fn topics_and_consumers_commands_match_the_api() {
         ["5000", "1 min 17 s", "true"].iter().all(|cell| out.contains(cell)) && out.contains("evict-oldest"),
         "{out}{stderr}"
     );
-    let (succeeded, out, stderr) = run(&["topics", "--json", "set", "pumps", "--quota-bytes", "default"]).await;
+    let (succeeded, out, stderr) = run(&["queue", "--json", "update", "pumps", "--quota-bytes", "default"]).await;
     assert!(succeeded, "{stderr}");
     let set: Value = serde_json::from_str(&out).unwrap();
     assert_eq!(set["settings"], json!({"onFull": "evict-oldest", "ttlSeconds": 77, "gapMessages": true}));
-    let (succeeded, _, stderr) = run(&["topics", "set", "pumps", "--on-full", "explode"]).await;
+    let (succeeded, _, stderr) = run(&["queue", "update", "pumps", "--on-full", "explode"]).await;
     assert!(!succeeded && stderr.contains("onFull: must be reject"), "{stderr}");
 
-    let (_, out, stderr) = run(&["consumers", "--topic", "pumps"]).await;
+    let (_, out, stderr) = run(&["consumer", "list", "--queue", "pumps"]).await;
     let lines: Vec<Vec<&str>> = out.lines().map(|line| line.split_whitespace().collect()).collect();
     assert_eq!(lines.len(), 2, "{out}{stderr}");
     assert_eq!(lines[1][..7], ["pumps", "persistent", "subA", "-", "-", "0", "1"], "{out}");
-    let (_, out, _) = run(&["consumers", "--json"]).await;
+    let (_, out, _) = run(&["consumer", "list", "--json"]).await;
     let all: Value = serde_json::from_str(&out).unwrap();
     assert_eq!(all["topics"][0]["consumers"][0]["name"], "subA");
     // Flags may appear anywhere.
-    let (succeeded, _, stderr) = run(&["consumers", "--topic", "pumps", "remove", "subA"]).await;
+    let (succeeded, _, stderr) = run(&["consumer", "--queue", "pumps", "delete", "subA"]).await;
     assert!(succeeded, "{stderr}");
-    assert_eq!(run(&["consumers"]).await, (true, String::new(), "there are no consumers\n".to_owned()));
-    let (succeeded, out, stderr) = run(&["consumers", "--topic", "nosuch"]).await;
-    assert!(!succeeded && out.is_empty() && stderr.contains("there is no topic 'nosuch'"), "{out}{stderr}");
-    let (succeeded, _, stderr) = run(&["consumers", "remove", "subA"]).await;
+    assert_eq!(run(&["consumer", "list"]).await, (true, String::new(), "there are no consumers\n".to_owned()));
+    let (succeeded, out, stderr) = run(&["consumer", "list", "--queue", "nosuch"]).await;
+    assert!(!succeeded && out.is_empty() && stderr.contains("there is no queue 'nosuch'"), "{out}{stderr}");
+    let (succeeded, _, stderr) = run(&["consumer", "delete", "subA"]).await;
     assert!(!succeeded && stderr.contains("--queue is required"), "{stderr}");
-    let (succeeded, _, stderr) = run(&["consumers", "remove", "--topic", "pumps", "subA"]).await;
+    let (succeeded, _, stderr) = run(&["consumer", "delete", "--queue", "pumps", "subA"]).await;
     assert!(!succeeded && stderr.contains("no subscriber 'subA'"), "{stderr}");
 
     let tenant_admin = gateway.tenant("plant1").await;
@@ -451,13 +451,13 @@ async fn topics_and_consumers_commands_match_the_api() {
         .user(&tenant_admin, PASSWORD)
         .await
         .expect(201);
-    let (_, out, _) = run(&["topics", "--tenant", "plant1"]).await;
+    let (_, out, _) = run(&["queue", "list", "--tenant", "plant1"]).await;
     assert!(out.contains("theirs") && !out.contains("pumps"), "{out}");
-    let (_, out, stderr) = run(&["topics", "set", "theirs", "--quota-bytes", "4321", "--tenant", "plant1"]).await;
+    let (_, out, stderr) = run(&["queue", "update", "theirs", "--quota-bytes", "4321", "--tenant", "plant1"]).await;
     assert!(out.contains("4321"), "{out}{stderr}");
     gateway.tenant("plant2").await;
-    let (succeeded, out, stderr) = run(&["topics", "--tenant", "plant2"]).await;
-    assert!(succeeded && out.is_empty() && stderr == "there are no topics\n", "{out}{stderr}");
+    let (succeeded, out, stderr) = run(&["queue", "list", "--tenant", "plant2"]).await;
+    assert!(succeeded && out.is_empty() && stderr == "there are no queues\n", "{out}{stderr}");
     let (_, out, stderr) = run(&["user", "list", "--tenant", "edge"]).await;
     assert!(out.contains("admin\t"), "{out}{stderr}");
     assert!(run(&["tenant", "list", "--url", &url]).await.0);

@@ -156,15 +156,15 @@ async fn clients_and_sessions_are_listed_disconnected_and_removed() {
     }
     assert_mqtt_fails(&gateway, &["disconnect", ID], "--client-user");
     assert_mqtt_fails(&gateway, &["disconnect", "logger"], "No such client is connected");
-    assert_mqtt_fails(&gateway, &["remove-session", "sensor"], "no such persistent session");
+    assert_mqtt_fails(&gateway, &["delete-session", "sensor"], "no such persistent session");
 
     assert_eq!(own.subscribe("gone/#", 0).await, 0);
     mqtt(&gateway, &["disconnect", "sensor"]);
     assert_eq!(sensor.next().await, None);
     assert_eq!(own.message().await.payload, b"bye");
-    mqtt(&gateway, &["remove-session", ID, "--client-user", "devices"]);
+    mqtt(&gateway, &["delete-session", ID, "--client-user", "devices"]);
     assert_eq!(device.next().await, None);
-    mqtt(&gateway, &["remove-session", "logger"]);
+    mqtt(&gateway, &["delete-session", "logger"]);
     gateway.delete(&format!("{API}/clients/{ENCODED_ID}?user=admin")).await.expect(204);
     assert_eq!(own.next().await, None);
     let sessions = get(&gateway, "sessions").await["sessions"].take();
@@ -353,7 +353,7 @@ async fn removed_users_and_tenants_leave_nothing_behind() {
 
     gateway.stop().await;
     for [kind, name] in [["user", "offline"], ["tenant", "offline1"]] {
-        let (succeeded, _, errors) = gateway.command(&[kind, "remove", name, "--data", "data"], &[], "remove").await;
+        let (succeeded, _, errors) = gateway.command(&[kind, "delete", name, "--data", "data"], &[], "remove").await;
         assert!(succeeded, "{errors}");
     }
     gateway.start_process().await;

@@ -401,7 +401,7 @@ async fn removing_subscriptions_by_topic_spares_other_topics() {
     let gateway = Gateway::shared().await;
     gateway.subscribe(&tenant_subscription("pumps", &["measurements"])).await;
     gateway.subscribe(&tenant_subscription("valves", &["measurements"])).await;
-    let remove = || gateway.run(&["subscriptions", "remove", "--topic", "pumps"], "");
+    let remove = || gateway.run(&["subscription", "delete", "--queue", "pumps"], "");
     assert!(remove().0);
     let remaining = gateway.get("/notification2/subscriptions").await.expect(200).text();
     assert!(remaining.contains("valves") && !remaining.contains("pumps"), "{remaining}");

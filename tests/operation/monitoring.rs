@@ -215,13 +215,13 @@ async fn status_shows_listeners_and_free_space() {
 #[tokio::test]
 async fn connection_and_login_errors_give_a_hint() {
     let mut gateway = Gateway::start().await;
-    for command in ["status", "topics"] {
-        let (succeeded, _, output) = gateway.run(&[command, "--user", "edge/nobody"], "");
+    for command in [&["status"][..], &["queue", "list"]] {
+        let (succeeded, _, output) = gateway.run(&[command, &["--user", "edge/nobody"]].concat(), "");
         assert!(!succeeded && output.contains("401") && output.contains("\nCheck TIDEGATE_USER"), "{output}");
     }
     gateway.stop().await;
-    for command in ["status", "topics"] {
-        let (succeeded, _, output) = gateway.run(&[command], "");
+    for command in [&["status"][..], &["queue", "list"]] {
+        let (succeeded, _, output) = gateway.run(command, "");
         assert!(!succeeded && output.contains("\nStart the gateway, or set its address"), "{output}");
     }
 }
@@ -337,7 +337,7 @@ async fn status_and_metrics_report_dead_letters_pauses_and_failing_operations() 
     for id in [idle, uplink] {
         gateway.delete(&format!("/tidegate/v1/consumers/{id}")).await.expect(204);
     }
-    for arguments in [["output", "dead-letters", &hook], ["output", "retry", &hook], ["output", "resume", &archive]] {
+    for arguments in [["output", "dead-letters", &hook], ["output", "retry", &hook], ["output", "enable", &archive]] {
         let (succeeded, _, error) = gateway.run(&arguments, "");
         assert!(succeeded, "{arguments:?}: {error}");
     }
@@ -378,9 +378,9 @@ async fn metrics_role_grants_only_statistics() {
     gateway.add_user("edge", "watcher", "ROLE_TIDEGATE_METRICS_READ").await;
     for (arguments, expected) in [
         (&["status"][..], "hook of Pumps"),
-        (&["topics"], "Pumps"),
-        (&["topics", "--tenant", "plant1"], ""),
-        (&["consumers"], "logger"),
+        (&["queue", "list"], "Pumps"),
+        (&["queue", "list", "--tenant", "plant1"], ""),
+        (&["consumer", "list"], "logger"),
     ] {
         let run = || gateway.cli_command(arguments, "").env("TIDEGATE_USER", "edge/watcher").output().unwrap();
         eventually(&format!("{arguments:?} shows {expected:?}"), async || {

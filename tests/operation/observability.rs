@@ -349,13 +349,12 @@ async fn log_lines_of_an_mqtt_connection_name_the_client_in_a_span() {
     assert_eq!(line["span"], json!({"name": "mqtt", "client": "d:pump7"}));
 }
 
-// The consumer WebSocket was in `tidegate::engine`, and now shares a folder with the code that logs refused logins.
 #[tokio::test]
-async fn log_filter_accepts_former_and_current_module_names() {
+async fn log_filter_selects_modules_by_prefix() {
     for (filter, expected) in [
-        ("tidegate::engine=info", [false, true, false]),
-        ("tidegate::cli=info,tidegate::http=info", [true, false, true]),
-        ("tidegate=info,tidegate::engine::consumer_websocket=error", [true, false, true]),
+        ("tidegate_server::http::consumer_websocket=info", [false, true, false]),
+        ("tidegate::cli=info,tidegate_server::http::refused_logins=info", [true, false, true]),
+        ("tidegate=info,tidegate_server::http::consumer_websocket=error", [true, false, true]),
         ("tidegate_server::http=info", [false, true, true]),
     ] {
         let config = format!("[log]\nfilter = '{filter}'");

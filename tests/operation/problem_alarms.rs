@@ -51,7 +51,7 @@ async fn lost_probe_dead_battery_and_hub_outage_reach_the_phone() {
     gateway.post("/tidegate/v1/consumers", &output("phone", &phone)).await.expect(201);
     create_input(&gateway, "sensors", &json_input("sensors/+")).await;
     register_device(&gateway, "Freezer", "freezer").await;
-    assert_eq!(run(&gateway, &["problem-alarms"]), "on\n");
+    assert_eq!(run(&gateway, &["alarm", "problems"]), "on\n");
     let values = json!({"humidity": {"label": "Humidity", "maxAge": "20s"}});
     let site = json!({"devices": {"cellar": {"values": values}, "door": {"values": {"open": {"maxAge": "1h"}}}}});
     gateway.put("/tidegate/v1/site", &site).await.expect(200);
@@ -98,7 +98,7 @@ async fn lost_probe_dead_battery_and_hub_outage_reach_the_phone() {
     expect_messages(&mut clock, &mut phone, &["CLEARED: Freezer: No value for temperature"]).await;
 
     // A site that does not mention the setting keeps it.
-    assert_eq!(run(&gateway, &["problem-alarms", "on"]), "on\n");
+    assert_eq!(run(&gateway, &["alarm", "problems", "on"]), "on\n");
     gateway.put("/tidegate/v1/site", &json!({"site": {"timeZone": "Asia/Tokyo"}})).await.expect(200);
     assert!(run(&gateway, &["export"]).contains("problemAlarms = true"));
     gateway.put("/tidegate/v1/site", &json!({"site": {"problemAlarms": false}})).await.expect(200);

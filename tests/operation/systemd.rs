@@ -193,7 +193,7 @@ async fn only_visible_commands_have_man_pages_and_completions() {
     assert!(synopsis.as_ref().is_some_and(|synopsis| synopsis.contains("<NAME>")), "{synopsis:?}");
     assert!(page("tidegate-queue-update.1").contains("\\-\\-quota\\-bytes"));
     assert_eq!(page("tidegate-queue-set.1"), "");
-    for hidden in ["man-pages", "compile-plugin", "problem-alarms"] {
+    for hidden in ["man-pages", "compile-plugin"] {
         assert_eq!(page(&format!("tidegate-{hidden}.1")), "");
         for shell in ["bash", "zsh", "fish"] {
             let (_, script, _) = gateway.run(&["completions", shell], "");

@@ -141,7 +141,7 @@ async fn paste(gateway: &Gateway, commands: &str, last_output: &str) -> String {
 /// Pastes a tutorial. It must print a message, and leave no subscription or consumer that could fill a topic later.
 async fn paste_tutorial(gateway: &Gateway, commands: &str) -> String {
     let binary = crate::harness::binary();
-    let list_leftovers = format!("{binary} subscriptions 2>&1\n{binary} consumers 2>&1\necho {END}");
+    let list_leftovers = format!("{binary} subscription list 2>&1\n{binary} consumer list 2>&1\necho {END}");
     let printed = paste(gateway, &format!("{commands}\n{list_leftovers}"), END).await;
     assert!(printed.contains(MESSAGE_MARKER), "{printed}");
     assert!(printed.contains("there are no subscriptions\nthere are no consumers\n"), "{printed}");

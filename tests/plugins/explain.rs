@@ -181,7 +181,7 @@ async fn explain_command_prints_each_step() {
         out.contains("filter type-filter: drop (") && out.contains(", because it requires the type 't'\n"),
         "{out}"
     );
-    let (succeeded, _, error) = gateway.run(&["explain", "--topic", "Sub2"], "{}");
+    let (succeeded, _, error) = gateway.run(&["explain", "--queue", "Sub2"], "{}");
     assert!(!succeeded && error.contains("no subscription could forward the message"), "{error}");
     let (succeeded, _, error) = gateway.run(&["explain", id], "{\"body\":5}");
     assert!(!succeeded && error.starts_with("tidegate: body: must be a JSON object"), "{error}");

@@ -112,7 +112,7 @@ async fn held_messages_arrive_in_order_after_the_plugin_is_fixed() {
     assert_eq!(fixture.gateway.metric("tidegate_messages_held").await, 9.0);
     let url = format!("http://{}", fixture.gateway.addr);
     let env = [("TIDEGATE_URL", url.as_str()), ("TIDEGATE_USER", USER), ("TIDEGATE_PASSWORD", PASSWORD)];
-    let (_, table, stderr) = fixture.gateway.command(&["topics"], &env, "topics").await;
+    let (_, table, stderr) = fixture.gateway.command(&["queue", "list"], &env, "topics").await;
     let row: Vec<_> = table.lines().nth(1).unwrap_or(&stderr).split_whitespace().collect();
     assert_eq!(row[6..8], ["9", "9"], "all of its messages are held:\n{table}");
     assert_eq!(fixture.consumer.drain().await, []);

@@ -19,7 +19,7 @@ fn compile(dir: &Path, names: &[&str], options: &[&str]) -> (bool, String, Strin
         fs::write(dir.join(name), component(name)).unwrap();
     }
     let mut command = Command::new(crate::harness::binary());
-    command.args(["plugin", "compile", "--out", "compiled"]).args(names).args(options).current_dir(dir);
+    command.args(["plugin", "compile", "--output", "compiled"]).args(names).args(options).current_dir(dir);
     let output = command.output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (output.status.success(), text(output.stdout), text(output.stderr))

@@ -609,7 +609,7 @@ async fn plugins_are_managed_from_the_cli() {
     assert!(run("upload hot_pumps.wasm").await.0);
     let (_, out, error) = run("show hot-pumps --version latest").await;
     assert!(out.contains("version: 2\n"), "{out}{error}");
-    assert!(run("download hot-pumps --version latest --out newest.wasm").await.0);
+    assert!(run("download hot-pumps --version latest --output newest.wasm").await.0);
     assert!(fs::read(file("newest.wasm")).unwrap() == wasm);
     for (arguments, text) in [
         ("show hot-pumps --version new", "expected a version number starting at 1, or 'latest'"),

@@ -200,9 +200,10 @@ async fn commands_manage_one_rule_among_many() {
     assert_eq!(page["rules"][99]["name"], "r1099");
 
     let command = |arguments: &[&str]| run(&gateway, &[&["rule"], arguments].concat());
-    let created = command(&["set", "hot", "--value", "t=a/t", "--when", "t > 30", "--then", "alarm = 'Hot'"]).unwrap();
+    let created =
+        command(&["create", "hot", "--value", "t=a/t", "--when", "t > 30", "--then", "alarm = 'Hot'"]).unwrap();
     assert_eq!(created, "created the rule hot\nwarning: values.t: the device 'a' has not appeared yet\n");
-    command(&["set", "hot", "--for", "2m", "--set", "cooldown=1h"]).unwrap();
+    command(&["update", "hot", "--for", "2m", "--set", "cooldown=1h"]).unwrap();
     command(&["disable", "hot"]).unwrap();
     assert_contains(&command(&["list"]).unwrap(), &["hot    disabled", "r1099  unknown"]);
     command(&["enable", "hot"]).unwrap();

@@ -49,7 +49,7 @@ async fn family_runs_the_scene_of_the_guide(site: &mut PlugSite) {
     wait_for_rule(&site.gateway, "night", "/firings/0", &logged).await;
 
     // A new label leaves the delay running.
-    run(&site.gateway, &["rule", "set", "night", "--label", "Sleep well"]).unwrap();
+    run(&site.gateway, &["rule", "update", "night", "--label", "Sleep well"]).unwrap();
     site.expect_after(5 * MINUTE_MS, &["porch OFF"]).await;
     assert_contains(&run(&site.gateway, &["rule", "run", "night"]).unwrap(), &["set porch/POWER true (pending)"]);
     site.expect(&["porch ON"]).await;

@@ -272,25 +272,6 @@ async fn damage_only_fails_readiness_and_status_if_recovery_is_off() {
 }
 
 #[tokio::test]
-async fn recover_at_start_restores_the_readable_rows() {
-    let (mut gateway, device, stored) = damaged_while_running("[store]\nrecover_at_start = true").await;
-    let _ = gateway.get(ALL_MEASUREMENTS).send().await;
-    let (code, log) = gateway.wait_for_failure().await;
-    assert!(code == Some(1) && log.contains("the next start will recover it"), "{log}");
-
-    gateway.start_process().await;
-    let saved = gateway.get(ALL_MEASUREMENTS).await.expect(200).json()["measurements"].as_array().unwrap().len();
-    assert!((stored - 60..stored).contains(&saved), "{saved} of {stored}");
-    gateway.measure(&device, "t", 1).await;
-    gateway.get("/health/ready").anonymous().await.expect(200);
-    let (is_healthy, status, _) = gateway.run(&["status"], "");
-    assert!(!is_healthy && status.contains("has been recovered"), "{status}");
-    assert!(gateway.run(&["status", "--acknowledge"], "").0);
-    gateway.restart().await;
-    assert!(gateway.run(&["status"], "").0, "the next start has nothing to recover");
-}
-
-#[tokio::test]
 async fn damage_found_at_startup_is_recovered_by_default() {
     let (mut gateway, _, stored) = damaged_while_running("").await;
     gateway.stop().await;

@@ -90,7 +90,7 @@ impl GatewayBinary {
             return Ok(dir);
         }
         let mut command = Command::new(&self.command_line[0]);
-        command.args(&self.command_line[1..]).args(["plugin", "compile", "--built-in", "--out"]).arg(&dir);
+        command.args(&self.command_line[1..]).args(["plugin", "compile", "--built-in", "--output"]).arg(&dir);
         let output = command.output()?;
         ensure!(output.status.success(), "plugins do not compile: {}", String::from_utf8_lossy(&output.stderr));
         std::fs::write(stamp_file, stamp)?;

@@ -45,7 +45,6 @@ enum ApiClientCommand {
         json: bool,
     },
     /// Create an API client and print its API key, which is shown only once
-    #[command(alias = "add")]
     Create {
         /// ID of the API client, which it sends as the tenant in token requests
         id: String,
@@ -53,7 +52,6 @@ enum ApiClientCommand {
         topics: PermissionArgs,
     },
     /// Replace an API client's permissions; existing tokens keep theirs
-    #[command(alias = "allow")]
     Update {
         /// ID of the API client
         id: String,
@@ -61,7 +59,6 @@ enum ApiClientCommand {
         topics: PermissionArgs,
     },
     /// Delete an API client and revoke all its tokens
-    #[command(alias = "remove")]
     Delete {
         /// ID of the API client
         id: String,

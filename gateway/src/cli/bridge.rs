@@ -39,9 +39,6 @@ enum BridgeCommand {
     Update(Box<BridgeDefinitionArgs>),
     /// Delete a bridge and its queued messages
     Delete(BridgeName),
-    /// Create a bridge, or change the given options of an existing one
-    #[command(hide = true)]
-    Set(Box<BridgeDefinitionArgs>),
 }
 
 #[derive(Args, Debug)]
@@ -133,7 +130,6 @@ pub(crate) async fn run(BridgeArgs { gateway, json, command }: BridgeArgs) -> an
         }
         BridgeCommand::Create(args) => save(&client, &args, SaveMode::Create, json).await,
         BridgeCommand::Update(args) => save(&client, &args, SaveMode::Update, json).await,
-        BridgeCommand::Set(args) => save(&client, &args, SaveMode::CreateOrUpdate, json).await,
         BridgeCommand::Delete(BridgeName { name }) => {
             client.delete(&bridge_path(&name)).await?;
             if json { Ok(()) } else { print(&[format!("deleted the bridge {name}")]) }

@@ -35,11 +35,7 @@ enum ChartCommand {
     /// Change the given options of a chart; a list of values replaces the stored one
     Update(Box<PinChartArgs>),
     /// Delete a chart; the history of its values stays
-    #[command(alias = "unpin")]
     Delete(ChartName),
-    /// Pin a chart, or replace the one with this name
-    #[command(hide = true)]
-    Pin(Box<PinChartArgs>),
 }
 
 #[derive(Args, Debug)]
@@ -100,7 +96,6 @@ pub(crate) async fn run(args: ChartArgs) -> anyhow::Result<()> {
         }
         ChartCommand::Create(args) => save(&client, *args, SaveMode::Create).await?,
         ChartCommand::Update(args) => save(&client, *args, SaveMode::Update).await?,
-        ChartCommand::Pin(args) => save(&client, *args, SaveMode::CreateOrUpdate).await?,
         ChartCommand::Delete(chart) => client.delete(&chart.path()).await?,
     }
     let response = client.get(CHARTS_PATH).await?;
@@ -117,8 +112,8 @@ async fn save(client: &GatewayClient, args: PinChartArgs, mode: SaveMode) -> any
     let current = fetch(client, &args.chart.name).await?;
     mode.check("chart", &args.chart.name, current.is_some())?;
     let fields = match current {
-        Some(chart) if mode == SaveMode::Update => fields_of(&decode(&chart)?),
-        _ => ChartFields::default(),
+        Some(chart) => fields_of(&decode(&chart)?),
+        None => ChartFields::default(),
     };
     client.put(&args.chart.path(), &args.apply(fields)).await?;
     Ok(())

@@ -9,17 +9,28 @@ use serde_json::Value;
 use tidegate_admin::api::topics::{Persistence, TOPICS_PATH, Topic, TopicConsumer, TopicWithConsumers};
 use tidegate_admin::monitoring::status::UNFED_QUEUE;
 use tidegate_base::text::pluralize;
+use tidegate_engine::backlog::TopicKey;
 use tidegate_server::http::request::encode_path_segment;
 
 use super::client::{GatewayClient, decode, decode_all};
 use super::dead_letters::{DeadLetterCommand, dead_letter_lines};
-use super::queue::{QueueScope, QueueTerm, duration_cell};
+use super::queue::{QueueScope, duration_cell};
 use super::replay::ReplayOptions;
 use super::terminal::{cell, labelled_lines, optional_cell, print, print_pages, print_response, table};
 
-/// The columns after the queue's name.
-const COLUMNS: [&str; 10] =
-    ["PERSISTENCE", "CONSUMER", "STATE", "LAST ACK", "CLIENTS", "MESSAGES", "BYTES", "OLDEST", "EXPIRES IN", "ACK/S"];
+const COLUMNS: [&str; 11] = [
+    "QUEUE",
+    "PERSISTENCE",
+    "CONSUMER",
+    "STATE",
+    "LAST ACK",
+    "CLIENTS",
+    "MESSAGES",
+    "BYTES",
+    "OLDEST",
+    "EXPIRES IN",
+    "ACK/S",
+];
 
 /// `tidegate consumer`
 #[derive(Args, Debug)]
@@ -27,10 +38,10 @@ pub(crate) struct ConsumerArgs {
     #[command(flatten)]
     scope: QueueScope,
     /// Only the consumers of this queue; required for `delete`
-    #[arg(long, alias = "topic", global = true, value_name = "NAME")]
+    #[arg(long, global = true, value_name = "NAME")]
     queue: Option<String>,
     #[command(subcommand)]
-    command: Option<ConsumerCommand>,
+    command: ConsumerCommand,
 }
 
 #[derive(Subcommand, Debug)]
@@ -41,9 +52,6 @@ enum ConsumerCommand {
     Show(ConsumerName),
     /// Unsubscribe a consumer of the queue in --queue, and delete the messages that no other consumer needs
     Delete(ConsumerName),
-    /// Like `delete`, but also deletes an output, as in version 0.4
-    #[command(hide = true)]
-    Remove(ConsumerName),
     /// Set aside the oldest message of a consumer as a dead letter, so that the later ones can be delivered
     Skip {
         #[command(flatten)]
@@ -86,27 +94,22 @@ struct ConsumerName {
 pub(crate) async fn run(args: ConsumerArgs) -> anyhow::Result<()> {
     let client = args.scope.gateway.client()?;
     match &args.command {
-        Some(ConsumerCommand::List) => list(&client, &args, QueueTerm::Queue).await,
-        None => list(&client, &args, QueueTerm::Topic).await,
-        Some(ConsumerCommand::Show(consumer)) => show(&client, &args, consumer).await,
-        Some(ConsumerCommand::Delete(consumer)) => {
-            refuse_output(&client, &args, consumer).await?;
-            delete(&client, &args, consumer, args.scope.json).await
-        }
-        Some(ConsumerCommand::Remove(consumer)) => delete(&client, &args, consumer, false).await,
-        Some(ConsumerCommand::Skip { consumer, message_id }) => skip(&client, &args, consumer, *message_id).await,
-        Some(ConsumerCommand::Replay { consumer, options }) => {
+        ConsumerCommand::List => list(&client, &args).await,
+        ConsumerCommand::Show(consumer) => show(&client, &args, consumer).await,
+        ConsumerCommand::Delete(consumer) => delete(&client, &args, consumer).await,
+        ConsumerCommand::Skip { consumer, message_id } => skip(&client, &args, consumer, *message_id).await,
+        ConsumerCommand::Replay { consumer, options } => {
             options.run(&client, &consumer_path(&client, &args, consumer).await?, args.scope.json).await
         }
-        Some(ConsumerCommand::DeadLetters(command)) => {
+        ConsumerCommand::DeadLetters(command) => {
             command.run(&client, &consumer_path(&client, &args, command.owner()).await?, args.scope.json).await
         }
     }
 }
 
-async fn list(client: &GatewayClient, args: &ConsumerArgs, term: QueueTerm) -> anyhow::Result<()> {
-    let queues = fetch_consumed_queues(client, args, term).await?;
-    print_pages(args.scope.json, "topics", queues, |queues| consumer_table(queues, term), "there are no consumers")
+async fn list(client: &GatewayClient, args: &ConsumerArgs) -> anyhow::Result<()> {
+    let queues = fetch_consumed_queues(client, args).await?;
+    print_pages(args.scope.json, "topics", queues, consumer_table, "there are no consumers")
 }
 
 async fn show(client: &GatewayClient, args: &ConsumerArgs, selected: &ConsumerName) -> anyhow::Result<()> {
@@ -114,7 +117,7 @@ async fn show(client: &GatewayClient, args: &ConsumerArgs, selected: &ConsumerNa
     if args.scope.json {
         return print(&[consumer]);
     }
-    let fields = headers(QueueTerm::Queue).into_iter().zip(cells(&queue, &decode(&consumer)?));
+    let fields = COLUMNS.into_iter().zip(cells(&queue, &decode(&consumer)?));
     print(&labelled_lines(fields.chain(queue.unfed.then(|| ("PROBLEM", UNFED_QUEUE.to_owned())))))
 }
 
@@ -156,7 +159,7 @@ async fn find(
 ) -> anyhow::Result<(Topic, Value)> {
     let persistence = Persistence::from_flag(non_persistent);
     let mut found = Vec::new();
-    for response in fetch_consumed_queues(client, args, QueueTerm::Queue).await? {
+    for response in fetch_consumed_queues(client, args).await? {
         let queue: Topic = decode(&response)?;
         let mut consumers = response["consumers"].as_array().into_iter().flatten();
         if queue.persistence == persistence
@@ -172,46 +175,35 @@ async fn find(
     })
 }
 
-/// Unsubscribing an output would also delete its settings and dead letters.
-async fn refuse_output(client: &GatewayClient, args: &ConsumerArgs, consumer: &ConsumerName) -> anyhow::Result<()> {
-    let Some(queue) = &args.queue else { return Ok(()) };
-    let path = args.scope.queue_path(&Persistence::from_flag(consumer.non_persistent), queue);
-    let queue: TopicWithConsumers = decode(&client.get_unlimited(&path).await?)?;
-    let name = &consumer.name;
-    let is_output = queue.consumers.iter().any(|found| found.name == *name && found.push);
-    ensure!(!is_output, "{name} is an output; to delete it with its dead letters, run `tidegate output delete {name}`");
-    Ok(())
-}
-
-async fn delete(
-    client: &GatewayClient,
-    args: &ConsumerArgs,
-    consumer: &ConsumerName,
-    json: bool,
-) -> anyhow::Result<()> {
+async fn delete(client: &GatewayClient, args: &ConsumerArgs, consumer: &ConsumerName) -> anyhow::Result<()> {
     let queue = args.queue.as_ref().context("--queue is required: name the queue of the consumer")?;
-    let tenant = args.scope.tenant.as_deref().unwrap_or(args.scope.gateway.tenant());
     let persistence = Persistence::from_flag(consumer.non_persistent);
+    let name = &consumer.name;
+    let tenant = args.scope.tenant.as_deref().unwrap_or(args.scope.gateway.tenant());
+    let key = TopicKey { tenant: tenant.into(), name: queue.as_str().into(), non_persistent: consumer.non_persistent };
+    // Unsubscribing an output would also delete its settings and dead letters.
+    let current: TopicWithConsumers =
+        decode(&client.get_unlimited(&args.scope.queue_path(&persistence, queue)).await?)?;
+    // The consumer of an NGSI-LD subscription pushes too. The gateway refuses to delete it, and says what to do.
+    let is_output =
+        !key.is_subscription_owned() && current.consumers.iter().any(|found| found.name == *name && found.push);
+    ensure!(!is_output, "{name} is an output; to delete it with its dead letters, run `tidegate output delete {name}`");
     let path = format!(
         "/service/messaging-management/tenants/{}/namespaces/relnotif/topics/{}/types/{persistence}/subscribers/{}",
         encode_path_segment(tenant),
         encode_path_segment(queue),
-        encode_path_segment(&consumer.name)
+        encode_path_segment(name)
     );
     client.delete(&path).await?;
-    if json { Ok(()) } else { print(&[format!("unsubscribed {} from {queue}", consumer.name)]) }
+    if args.scope.json { Ok(()) } else { print(&[format!("unsubscribed {name} from {queue}")]) }
 }
 
 /// The selected queues that have consumers, as plain JSON for `--json`.
-async fn fetch_consumed_queues(
-    client: &GatewayClient,
-    args: &ConsumerArgs,
-    term: QueueTerm,
-) -> anyhow::Result<Vec<Value>> {
+async fn fetch_consumed_queues(client: &GatewayClient, args: &ConsumerArgs) -> anyhow::Result<Vec<Value>> {
     let mut queues: Vec<Topic> = decode_all(&args.scope.fetch_queues(client).await?)?;
     if let Some(name) = &args.queue {
         queues.retain(|queue| queue.name == *name);
-        ensure!(!queues.is_empty(), "there is no {} '{name}'", term.word());
+        ensure!(!queues.is_empty(), "there is no queue '{name}'");
     }
     let mut responses = Vec::new();
     for queue in queues.iter().filter(|queue| queue.figures.consumers > 0) {
@@ -220,13 +212,9 @@ async fn fetch_consumed_queues(
     Ok(responses)
 }
 
-fn headers(term: QueueTerm) -> Vec<&'static str> {
-    std::iter::once(term.heading()).chain(COLUMNS).collect()
-}
-
-fn consumer_table(queues: &[TopicWithConsumers], term: QueueTerm) -> Vec<String> {
+fn consumer_table(queues: &[TopicWithConsumers]) -> Vec<String> {
     let rows = queues.iter().flat_map(|queue| queue.consumers.iter().map(|consumer| cells(&queue.topic, consumer)));
-    table(&headers(term), 5, rows)
+    table(&COLUMNS, 5, rows)
 }
 
 fn cells(queue: &Topic, consumer: &TopicConsumer) -> Vec<String> {

@@ -47,7 +47,6 @@ enum ContextCommand {
         json: bool,
     },
     /// Store a context under its original URL, replacing an earlier copy
-    #[command(alias = "add")]
     Create {
         /// The JSON-LD document, or - for standard input
         file: PathBuf,
@@ -56,7 +55,6 @@ enum ContextCommand {
         urls: Vec<String>,
     },
     /// Delete stored contexts; existing subscriptions are not affected
-    #[command(alias = "remove")]
     Delete {
         /// URLs or ids of the contexts
         #[arg(required = true, value_name = "URL")]

@@ -27,14 +27,12 @@ enum DestinationCommand {
         json: bool,
     },
     /// Allow connections to a port on this machine or in a private network, with or without TLS
-    #[command(alias = "allow")]
     Create {
         /// The host as the URI names it, and the port, as in 192.168.1.20:8086
         #[arg(value_name = "HOST:PORT")]
         destination: Destination,
     },
     /// Stop allowing a destination, and end its connections
-    #[command(alias = "remove")]
     Delete {
         /// The destination, as the list shows it
         #[arg(value_name = "HOST:PORT")]

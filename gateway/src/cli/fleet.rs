@@ -50,7 +50,6 @@ enum SiteCommand {
         json: bool,
     },
     /// Enrol a remote gateway as a site, and print its variables file, which contains its key
-    #[command(alias = "enroll", alias = "enrol", alias = "add")]
     Create {
         /// The site's name
         name: String,
@@ -61,13 +60,12 @@ enum SiteCommand {
         #[arg(long, conflicts_with = "LimitArgs")]
         replace: bool,
         /// Write a new file that only you can read; with --replace, change only the key in an existing one
-        #[arg(long, alias = "out", value_name = "FILE")]
+        #[arg(long, value_name = "FILE")]
         output: Option<PathBuf>,
         #[command(flatten)]
         limits: LimitArgs,
     },
     /// Change a site's limits
-    #[command(alias = "set")]
     Update {
         /// The site's name
         name: String,
@@ -75,7 +73,6 @@ enum SiteCommand {
         limits: LimitArgs,
     },
     /// Forget a site; its devices and their history stay
-    #[command(alias = "remove")]
     Delete {
         /// The site's name
         name: String,

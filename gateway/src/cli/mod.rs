@@ -87,7 +87,6 @@ use self::mqtt_commands::MqttArgs;
 use self::output_commands::OutputArgs;
 use self::plugin::{ExplainArgs, PluginArgs};
 use self::print_status::StatusArgs;
-use self::problem_alarms::ProblemAlarmsArgs;
 use self::queue::QueueArgs;
 use self::restore::RestoreArgs;
 use self::retention::RetentionArgs;
@@ -142,13 +141,10 @@ enum Command {
     /// Upload CSV or JSON tables, in which plugins look up rows
     Table(TableArgs),
     /// Manage subscriptions, which select and filter data for a queue
-    #[command(alias = "subscriptions")]
     Subscription(SubscriptionArgs),
     /// Inspect the queues of subscriptions and outputs, and change their limits
-    #[command(alias = "topics")]
     Queue(QueueArgs),
     /// Inspect and unsubscribe consumers, which read a queue
-    #[command(alias = "consumers")]
     Consumer(ConsumerArgs),
     /// Consume a queue and print its messages
     Listen(ListenArgs),
@@ -203,9 +199,6 @@ enum Command {
         /// Shell to generate the script for
         shell: clap_complete::Shell,
     },
-    /// Show or set whether problems and offline devices raise alarms
-    #[command(hide = true)]
-    ProblemAlarms(ProblemAlarmsArgs),
     /// Write the manual pages into a directory, for packaging
     #[command(hide = true)]
     ManPages {
@@ -259,7 +252,6 @@ pub(crate) fn main() -> ExitCode {
         Some(Command::Context(args)) => run(context_commands::run(args)),
         Some(Command::Status(args)) => run(print_status::run(args)),
         Some(Command::Ca(args)) => run(ca::run(args)),
-        Some(Command::ProblemAlarms(args)) => run(problem_alarms::run(args)),
         Some(Command::Queue(args)) => run(queue::run(args)),
         Some(Command::Subscription(args)) => run(subscription_commands::run(args)),
         Some(Command::Consumer(args)) => run(consumer::run(args)),

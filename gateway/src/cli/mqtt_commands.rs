@@ -46,7 +46,6 @@ enum MqttCommand {
     /// Close a client's connection; its will is published, and it can connect again
     Disconnect(ClientSelection),
     /// Delete a persistent session with its queue, and close its connection
-    #[command(alias = "remove-session")]
     DeleteSession(ClientSelection),
     /// List the topics that users may publish and subscribe to
     Permissions,

@@ -4,19 +4,10 @@ use clap::{Args, ValueEnum};
 use serde_json::json;
 use tidegate_admin::api::rules::SITE_SETTINGS_PATH;
 
-use super::client::{ClientArgs, GatewayClient};
+use super::client::GatewayClient;
 use super::terminal::print;
 
 const FIELD: &str = "problemAlarms";
-
-/// `tidegate problem-alarms`, the spelling of version 0.4.
-#[derive(Args, Debug)]
-pub(crate) struct ProblemAlarmsArgs {
-    #[command(flatten)]
-    gateway: ClientArgs,
-    #[command(flatten)]
-    setting: ProblemAlarmsSetting,
-}
 
 #[derive(Args, Debug)]
 pub(super) struct ProblemAlarmsSetting {
@@ -28,14 +19,6 @@ pub(super) struct ProblemAlarmsSetting {
 enum AlarmSetting {
     On,
     Off,
-}
-
-/// Runs `tidegate problem-alarms`.
-///
-/// # Errors
-/// Fails if the gateway is unreachable or refuses the request.
-pub(crate) async fn run(args: ProblemAlarmsArgs) -> anyhow::Result<()> {
-    show_or_set(&args.gateway.client()?, &args.setting, false).await
 }
 
 pub(super) async fn show_or_set(client: &GatewayClient, args: &ProblemAlarmsSetting, json: bool) -> anyhow::Result<()> {

@@ -12,8 +12,8 @@ use tidegate_server::http::request::encode_path_segment;
 use super::client::{ClientArgs, GatewayClient, decode_all};
 use super::terminal::{cell, labelled_lines, optional_cell, print_pages, print_response, table};
 
-/// The columns after the queue's name.
-const COLUMNS: [&str; 15] = [
+const COLUMNS: [&str; 16] = [
+    "QUEUE",
     "PERSISTENCE",
     "ON FULL",
     "SUBSCRIPTIONS",
@@ -50,7 +50,7 @@ pub(crate) struct QueueArgs {
     #[command(flatten)]
     scope: QueueScope,
     #[command(subcommand)]
-    command: Option<QueueCommand>,
+    command: QueueCommand,
 }
 
 #[derive(Subcommand, Debug)]
@@ -68,9 +68,6 @@ enum QueueCommand {
     },
     /// Change the settings of a persistent queue, which need not exist yet; the value `default` resets a setting
     Update(QueueChange),
-    /// Like `update`, with the table of version 0.4
-    #[command(hide = true)]
-    Set(QueueChange),
 }
 
 #[derive(Args, Debug)]
@@ -95,26 +92,6 @@ struct QueueChange {
     origin: Option<String>,
 }
 
-/// What a table calls a queue. The spellings of version 0.4 keep "topic", because scripts may read their output.
-#[derive(Clone, Copy)]
-pub(super) enum QueueTerm {
-    Queue,
-    Topic,
-}
-
-impl QueueTerm {
-    pub(super) fn heading(self) -> &'static str {
-        match self {
-            Self::Queue => "QUEUE",
-            Self::Topic => "TOPIC",
-        }
-    }
-
-    pub(super) fn word(self) -> String {
-        self.heading().to_lowercase()
-    }
-}
-
 /// Runs `tidegate queue`.
 ///
 /// # Errors
@@ -122,18 +99,15 @@ impl QueueTerm {
 pub(crate) async fn run(QueueArgs { scope, command }: QueueArgs) -> anyhow::Result<()> {
     let client = scope.gateway.client()?;
     match command {
-        Some(QueueCommand::List) => list(&client, &scope, QueueTerm::Queue).await,
-        None => list(&client, &scope, QueueTerm::Topic).await,
-        Some(QueueCommand::Show { name, non_persistent }) => show(&client, &scope, &name, non_persistent).await,
-        Some(QueueCommand::Update(change)) => update(&client, &scope, change, QueueTerm::Queue).await,
-        Some(QueueCommand::Set(change)) => update(&client, &scope, change, QueueTerm::Topic).await,
+        QueueCommand::List => list(&client, &scope).await,
+        QueueCommand::Show { name, non_persistent } => show(&client, &scope, &name, non_persistent).await,
+        QueueCommand::Update(change) => update(&client, &scope, change).await,
     }
 }
 
-async fn list(client: &GatewayClient, scope: &QueueScope, term: QueueTerm) -> anyhow::Result<()> {
+async fn list(client: &GatewayClient, scope: &QueueScope) -> anyhow::Result<()> {
     let queues = scope.fetch_queues(client).await?;
-    let notice = format!("there are no {}s", term.word());
-    print_pages(scope.json, "topics", queues, |queues| queue_table(queues, term), &notice)
+    print_pages(scope.json, "topics", queues, queue_table, "there are no queues")
 }
 
 async fn show(client: &GatewayClient, scope: &QueueScope, name: &str, non_persistent: bool) -> anyhow::Result<()> {
@@ -143,16 +117,10 @@ async fn show(client: &GatewayClient, scope: &QueueScope, name: &str, non_persis
     let exists = queues.iter().any(|queue| queue.name == name && queue.persistence == persistence);
     ensure!(exists, "there is no {persistence} queue {name}; `tidegate queue list` lists them");
     let queue = client.get_unlimited(&scope.queue_path(&persistence, name)).await?;
-    let labels = headers(QueueTerm::Queue);
-    print_response(scope.json, &queue, |queue| labelled_lines(labels.into_iter().zip(cells(queue))))
+    print_response(scope.json, &queue, |queue| labelled_lines(COLUMNS.into_iter().zip(cells(queue))))
 }
 
-async fn update(
-    client: &GatewayClient,
-    scope: &QueueScope,
-    change: QueueChange,
-    term: QueueTerm,
-) -> anyhow::Result<()> {
+async fn update(client: &GatewayClient, scope: &QueueScope, change: QueueChange) -> anyhow::Result<()> {
     let QueueChange { name, quota_bytes, ttl_seconds, on_full, gap_messages, origin } = change;
     let fields = [
         ("quotaBytes", quota_bytes),
@@ -164,7 +132,7 @@ async fn update(
     let body: Map<_, _> =
         fields.into_iter().filter_map(|(name, text)| Some((name.to_owned(), parse_setting(&text?)))).collect();
     let queue = client.put(&scope.queue_path(&Persistence::Persistent.into(), &name), &body).await?;
-    print_response(scope.json, &queue, |queue| queue_table(std::slice::from_ref(queue), term))
+    print_response(scope.json, &queue, |queue| queue_table(std::slice::from_ref(queue)))
 }
 
 impl QueueScope {
@@ -192,12 +160,8 @@ fn parse_setting(text: &str) -> Value {
     }
 }
 
-fn headers(term: QueueTerm) -> Vec<&'static str> {
-    std::iter::once(term.heading()).chain(COLUMNS).collect()
-}
-
-fn queue_table(queues: &[Topic], term: QueueTerm) -> Vec<String> {
-    table(&headers(term), 3, queues.iter().map(cells))
+fn queue_table(queues: &[Topic]) -> Vec<String> {
+    table(&COLUMNS, 3, queues.iter().map(cells))
 }
 
 fn cells(queue: &Topic) -> Vec<String> {

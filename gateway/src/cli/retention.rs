@@ -29,7 +29,6 @@ enum RetentionCommand {
     /// Show how long history is kept, and how much space it takes
     Show,
     /// Keep the history of all tenants for this many days, whatever the configuration says
-    #[command(alias = "set")]
     Update {
         /// The number of days
         days: u64,

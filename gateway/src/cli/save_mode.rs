@@ -7,8 +7,6 @@ use anyhow::bail;
 pub(super) enum SaveMode {
     Create,
     Update,
-    /// For the hidden `set` and `pin` commands of version 0.4.
-    CreateOrUpdate,
 }
 
 impl SaveMode {

@@ -25,7 +25,6 @@ enum SessionCommand {
         json: bool,
     },
     /// End a session, which logs its browser out
-    #[command(alias = "end")]
     Delete {
         /// The session's id, as the list shows it
         id: String,

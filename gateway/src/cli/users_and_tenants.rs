@@ -83,7 +83,6 @@ enum UserCommand {
         json: bool,
     },
     /// Create a user; the password is read from TIDEGATE_NEW_PASSWORD, or generated and printed
-    #[command(alias = "add")]
     Create {
         /// User name
         name: String,
@@ -97,7 +96,6 @@ enum UserCommand {
         mqtt_only: bool,
     },
     /// Change a user's roles and print the result
-    #[command(alias = "roles")]
     Update {
         /// User name
         #[arg(value_parser = NonEmptyStringValueParser::new())]
@@ -106,7 +104,6 @@ enum UserCommand {
         change: RoleChange,
     },
     /// Delete a user
-    #[command(alias = "remove")]
     Delete {
         /// User name
         #[arg(value_parser = NonEmptyStringValueParser::new())]
@@ -124,13 +121,13 @@ enum UserCommand {
 #[derive(Args, Debug)]
 struct RoleChange {
     /// Roles to grant, such as ROLE_MEASUREMENT_READ,ROLE_INVENTORY_READ
-    #[arg(long = "add-roles", alias = "add", value_name = "ROLE", value_delimiter = ',')]
+    #[arg(long = "add-roles", value_name = "ROLE", value_delimiter = ',')]
     add: Vec<String>,
     /// Roles to revoke
-    #[arg(long = "remove-roles", alias = "remove", value_name = "ROLE", value_delimiter = ',')]
+    #[arg(long = "remove-roles", value_name = "ROLE", value_delimiter = ',')]
     remove: Vec<String>,
     /// Replace all current roles with these
-    #[arg(long = "roles", alias = "set", value_name = "ROLE", value_delimiter = ',')]
+    #[arg(long = "roles", value_name = "ROLE", value_delimiter = ',')]
     #[arg(conflicts_with_all = ["add", "remove"])]
     set: Option<Vec<String>>,
 }
@@ -202,7 +199,6 @@ enum TenantCommand {
     },
     /// Create a tenant and its first administrator; the password is read from TIDEGATE_NEW_PASSWORD, or generated and
     /// printed
-    #[command(alias = "add")]
     Create {
         /// Tenant name
         name: String,
@@ -211,7 +207,6 @@ enum TenantCommand {
         admin: String,
     },
     /// Delete a tenant with its users, inputs and subscriptions, after its rules have switched off; the name cannot be reused
-    #[command(alias = "remove")]
     Delete {
         /// Tenant name
         #[arg(value_parser = NonEmptyStringValueParser::new())]

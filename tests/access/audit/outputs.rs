@@ -47,7 +47,7 @@ async fn only_an_output_that_asks_gets_the_log_and_only_with_the_role() {
     gateway.add_user("plant", "bob", "").await;
     gateway.kill9();
     let data = gateway.data_dir();
-    assert!(gateway.command(&["user", "--data", data.to_str().unwrap(), "remove", "ann"], &[], "remove").await.0);
+    assert!(gateway.command(&["user", "--data", data.to_str().unwrap(), "delete", "ann"], &[], "remove").await.0);
     gateway.start_process().await;
     gateway.put(&path, &json!({"paused": false})).await.expect(200);
     // The harness pins the ports at a restart, which changes the settings.

@@ -155,11 +155,11 @@ async fn mqtt_login_during_a_password_change_is_refused() {
 #[tokio::test]
 async fn request_during_a_password_change_cannot_undo_it() {
     let gateway = Gateway::builder().real_hashes().start().await;
-    gateway.add_user("edge", "ann", "").await;
+    gateway.add_user("edge", "ann", "ROLE_USER_MANAGEMENT_ADMIN").await;
     let body = json!({"password": "third-password"}).to_string();
     let (name, value) = basic_auth("ann", PASSWORD);
     let head = format!(
-        "PUT /user/currentUser HTTP/1.1\r\nHost: gateway\r\nConnection: close\r\nExpect: 100-continue\r\n\
+        "PUT /user/edge/users/ann HTTP/1.1\r\nHost: gateway\r\nConnection: close\r\nExpect: 100-continue\r\n\
          Content-Type: application/json\r\nContent-Length: {}\r\n{name}: {value}\r\n\r\n",
         body.len()
     );

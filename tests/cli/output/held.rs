@@ -73,7 +73,7 @@ async fn held_messages_of_a_subscription_survive_a_kill_until_they_are_discarded
     let other_tenant = gateway.tenant("plant").await;
     gateway.get(&path).user(&other_tenant, PASSWORD).await.expect_error(404, "Finding subscription");
 
-    expect(&gateway, &format!("subscriptions discard-held {id} --all"), 0, &["11 discarded, 0 held"]);
+    expect(&gateway, &format!("subscription discard-held {id} --all"), 0, &["11 discarded, 0 held"]);
     gateway.measure(&device, "t", 4).await;
     assert_eq!(value_of(&gateway.consumer("Sub1", "subA").await.receive().await.json()), 4);
 }

@@ -56,7 +56,7 @@ async fn outputs_and_dead_letters_are_managed_by_name() {
     expect(&gateway, "output list", 0, &["there are no outputs"]);
     expect(&gateway, &format!("output create hook --uri {uri}"), 1, &["--subscription is required"]);
     expect(&gateway, "output create hook --subscription pumps", 1, &["--uri is required"]);
-    let create = format!("output create hook --subscription pumps --uri {uri} --format raw --paused --tls-ca ca.pem");
+    let create = format!("output create hook --subscription pumps --uri {uri} --format raw --disabled --tls-ca ca.pem");
     expect(&gateway, &format!("{create} --tls-key missing.pem"), 1, &["cannot read missing.pem"]);
     let secrets = "--endpoint-user box --header-file X-Token=token --header-env X-Key=SITE_SECRET";
     assert_eq!(expect(&gateway, &format!("{create} {secrets}"), 0, &[]), "created the output hook\n");
@@ -74,7 +74,7 @@ async fn outputs_and_dead_letters_are_managed_by_name() {
     // An update keeps the other fields, the secrets and the waiting message.
     let update = format!(r#"output update hook --uri {uri}/2 --options {{"headers":{{"X-Key":null}}}}"#);
     expect(&gateway, &update, 0, &["updated the output hook"]);
-    expect(&gateway, "output resume hook", 0, &["resumed the output hook"]);
+    expect(&gateway, "output enable hook", 0, &["resumed the output hook"]);
     let pushed = endpoint.next().await;
     assert_eq!((&*pushed.path, value_of(&pushed.json()), pushed.header("x-token")), ("/in/2", 1, "Token abc"));
     assert_eq!(pushed.header("authorization"), basic_auth("box", SECRET).1);
@@ -85,7 +85,7 @@ async fn outputs_and_dead_letters_are_managed_by_name() {
     expect(&gateway, &create, 0, &["no subscription feeds the queue pmups"]);
     expect(&gateway, "output delete hook", 1, &["several outputs are named hook", "reads pmups"]);
     expect(&gateway, &format!("output update hook --subscription pmups --uri {uri}"), 0, &[]);
-    let other = json_of(&gateway, "output pause hook --subscription pmups");
+    let other = json_of(&gateway, "output disable hook --subscription pmups");
     assert_eq!((&other["subscription"], &other["paused"]), (&json!("pmups"), &json!(true)));
     expect(&gateway, &format!("output delete {}", other["id"].as_str().unwrap()), 0, &["deleted the output hook"]);
     expect(&gateway, "output show hook --subscription pmups", 1, &["there is no output hook of the queue pmups"]);

@@ -296,7 +296,7 @@ async fn commands_need_only_a_uri_and_a_format() {
     expect_plain(&gateway, "export", 0, &["[outputs.influx]"]);
     let status = get(&gateway, "/tidegate/v1/status").await.to_string();
     assert!(status.contains("\"1 output\""), "{status}");
-    expect_plain(&gateway, "output pause influx", 0, &[]);
+    expect_plain(&gateway, "output disable influx", 0, &[]);
     expect_plain(&gateway, "status", 1, &["1 queue, ", "output influx: messages wait"]);
 
     expect_plain(&gateway, "output update influx --device insdie", 0, &["there is no device insdie yet"]);
@@ -309,7 +309,7 @@ async fn commands_need_only_a_uri_and_a_format() {
     expect_plain(&gateway, "output delete influx", 0, &["deleted the output influx"]);
     assert_nothing_is_left(&gateway).await;
 
-    let options = "--format cumulocity --gateway-id box --endpoint-user t/box --paused";
+    let options = "--format cumulocity --gateway-id box --endpoint-user t/box --disabled";
     let uplink = json_of(&gateway, &format!("output create cloud --uri {} {options}", endpoint.url("")));
     assert_eq!(uplink["apis"], json!(["measurements", "events", "alarms", "managedobjects"]));
     gateway.put(&format!("/inventory/managedObjects/{device}"), &json!({"name": "renamed"})).await.expect(200);

@@ -68,7 +68,7 @@ async fn changes_reach_only_the_outputs_that_ask_for_them() {
     ];
     gateway.wait_for_backlog("output.hook", "hook", 0).await;
     // These wait on disk through a crash.
-    expect_plain(&gateway, "output pause hook", 0, &[]);
+    expect_plain(&gateway, "output disable hook", 0, &[]);
     for payload in payloads {
         publish(&mut client, "sensors/inside", payload.to_string()).await;
     }
@@ -84,7 +84,7 @@ async fn changes_reach_only_the_outputs_that_ask_for_them() {
     assert_eq!(consumer.receive().await.json()["type"], "end");
     gateway.kill9();
     gateway.start_process().await;
-    expect_plain(&gateway, "output resume hook", 0, &[]);
+    expect_plain(&gateway, "output enable hook", 0, &[]);
     for expected in [
         json!({"temperature": 22}),
         json!({"temperature": null, "humidity": 40}),

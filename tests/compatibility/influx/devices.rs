@@ -48,7 +48,7 @@ async fn only_a_mapping_reaches_an_existing_device() {
     assert_eq!(history(&gateway, "db:twin/twin.total").await, [1]);
 
     let (is_ok, _, errors) =
-        gateway.run(&["device", "configure", "meter", "twin.total", "--from-influx", "db:kWh/d/kWh_d.value"], "");
+        gateway.run(&["device", "update", "meter", "twin.total", "--from-influx", "db:kWh/d/kWh_d.value"], "");
     assert!(is_ok, "{errors}");
     let time = days_ago_ns(1);
     for value in [3, 4, 4] {

@@ -163,7 +163,7 @@ async fn nothing_is_imported_that_would_not_be_kept() {
     import(&gateway, "- --dry-run --ignore-size", &export(3200, 1), true, &["warning: the points need"]);
     assert_eq!(rows(&gateway, "SHOW SERIES").await, Value::Null);
 
-    assert!(gateway.run(&["retention", "set", "900"], "").0);
+    assert!(gateway.run(&["retention", "update", "900"], "").0);
     import(&gateway, "- --dry-run", &export(3200, 1), true, &["kept for 900 days"]);
     import(&gateway, "- --into db", &old, true, &["2 new values"]);
 }

@@ -37,7 +37,7 @@ async fn destination_works_until_it_is_removed_or_locked() {
         assert_eq!(refusal["allowableDestination"], destination, "{refusal}");
     }
 
-    run(&gateway, &["destination", "allow", &destination]);
+    run(&gateway, &["destination", "create", &destination]);
     let output = create(&gateway, &consumer_request("subA", &uri)).await;
     let other_port = gateway.addr.to_string();
     assert_eq!(offer_for(&gateway, &format!("http://{other_port}/")).await, other_port);
@@ -49,7 +49,7 @@ async fn destination_works_until_it_is_removed_or_locked() {
     wait_until_acknowledged(&gateway, 1.0).await;
 
     // The connection of the first message is still open.
-    run(&gateway, &["destination", "remove", &destination]);
+    run(&gateway, &["destination", "delete", &destination]);
     measure(&gateway, &device, 2..=2).await;
     wait_for_error(&gateway, &output).await;
     assert!(endpoint.drain().is_empty());

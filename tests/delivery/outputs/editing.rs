@@ -28,7 +28,7 @@ async fn counts_include_the_messages_that_come_from_history() {
     let device = gateway.device("pump").await;
     let endpoint = MockEndpoint::start().await;
     let uri = endpoint.url("/");
-    succeed(&gateway, &format!("output create db --uri {uri} --format values --paused --quota-bytes 2000"));
+    succeed(&gateway, &format!("output create db --uri {uri} --format values --disabled --quota-bytes 2000"));
     succeed(&gateway, "subscription create unread");
     gateway.put("/tidegate/v1/topics/persistent/unread", &json!({"quotaBytes": 2_000})).await.expect(200);
     measure(&gateway, &device, 1..=30).await;

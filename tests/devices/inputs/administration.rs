@@ -257,14 +257,14 @@ async fn commands_show_held_messages_and_decode_them_with_an_uploaded_file() {
     write_decoder(r"/^\d+( kg)?$/");
     let updated = command(&gateway, "update scales --decoder my_scale.js");
     assert_contains(&updated, &["held messages: 2 decoded, 0 dropped, 3 still held; see `tidegate input held scales`"]);
-    assert_eq!(command(&gateway, "discard scales"), "held messages: 2 discarded\n");
+    assert_eq!(command(&gateway, "discard-held scales"), "held messages: 2 discarded\n");
     assert_contains(&command(&gateway, "held scales"), &["no messages are held"]);
     for (option, version) in [("--decoder my-scale@1", 1), ("--max-devices 1", 1), ("--decoder my-scale", 2)] {
         let updated = command(&gateway, &format!("update scales {option} --json"));
         assert_contains(&updated, &[&format!(r#""version":{version},"settings":{SETTINGS}"#)]);
     }
     for (line, expected) in [
-        ("discard scales --all", "held messages: 2 discarded"),
+        ("discard-held scales --all", "held messages: 2 discarded"),
         ("update scales --on-fault drop", "held messages: 1 decoded, 1 dropped, 0 still held\n"),
     ] {
         publish(&mut client, "scales/a", "heavy").await;
@@ -367,7 +367,7 @@ async fn removing_a_tenant_deletes_its_inputs_with_their_messages() {
     assert_eq!(gateway.metric("tidegate_inputs").await, 2.0);
     gateway.stop().await;
     let (succeeded, _, errors) =
-        gateway.command(&["tenant", "remove", "offline", "--data", "data"], &[], "remove").await;
+        gateway.command(&["tenant", "delete", "offline", "--data", "data"], &[], "remove").await;
     assert!(succeeded, "{errors}");
     for table in ["input", "input_message", "input_held"] {
         let count = open_database(&gateway).query_row(&format!("SELECT count(*) FROM {table}"), [], |row| row.get(0));

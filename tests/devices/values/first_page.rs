@@ -70,7 +70,7 @@ async fn devices_are_sorted_by_area_and_can_be_hidden() {
     let rules = create_device(&gateway, "tidegate-rules", SERIAL, "tidegate-rules").await;
     let site = json!({"devices": {"stove": {"area": "Étage"}, "boiler": {"area": "hall", "hidden": true}}});
     gateway.put("/tidegate/v1/site", &site).await.expect(200);
-    assert!(run("device configure Zigbee --hidden").contains("hidden:  yes"));
+    assert!(run("device update Zigbee --hidden").contains("hidden:  yes"));
     assert_eq!(get_device(&gateway, "Zigbee").await["hidden"], true);
 
     let sorted = ["stove", "boiler", "door", "Éclairage", "Plug2", "plug10", "tidegate-rules", "Zigbee"];
@@ -80,12 +80,12 @@ async fn devices_are_sorted_by_area_and_can_be_hidden() {
     let column = |table: String, index: usize| -> Vec<String> {
         table.lines().skip(1).map(|line| line.split_whitespace().nth(index).unwrap().to_owned()).collect()
     };
-    assert_eq!(column(run("device list --by-area --limit 3"), 1), sorted[..3]);
+    assert_eq!(column(run("device list --by-area --limit 3"), 0), sorted[..3]);
     assert_eq!(column(run("device list --by-area --values"), 0), sorted);
 
     let visible = async || listed_ids(&gateway, "byArea=true&visible=true&pageSize=9").await;
     assert_eq!(visible().await, json!(["stove", "door", "Éclairage", "Plug2", "plug10"]));
-    run("device configure boiler --unset hidden");
+    run("device update boiler --unset hidden");
     send(&gateway, &rules, "total", 1, 0).await;
     assert_eq!(visible().await, json!(sorted[..7]));
 }

@@ -280,7 +280,7 @@ async fn commands_show_values_from_smartrest_and_inputs() {
 
     let list = run(&["list", "--values"]);
     assert!(list.contains("flow=21.5 l") && list.contains("power=7"), "{list}");
-    assert!(!run(&["list"]).contains("VALUES"));
+    assert!(!run(&["list", "--no-values"]).contains("VALUES"));
     let listed: Value = serde_json::from_str(&run(&["list", "--values", "--json", "pump1"])).unwrap();
     let shown: Value = serde_json::from_str(&run(&["show", "pump1", "--json"])).unwrap();
     assert_eq!(shown, get_device(&gateway, "pump1").await);

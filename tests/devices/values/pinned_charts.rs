@@ -24,7 +24,7 @@ async fn charts_are_pinned_exported_limited_and_pruned() {
         assert!(succeeded, "{stderr}");
         stdout
     };
-    let table = run(&gateway, "chart pin In/out inside/t --consumption meter/energy --range 7d --no-marks");
+    let table = run(&gateway, "chart create In/out inside/t --consumption meter/energy --range 7d --no-marks");
     assert!(table.contains("inside/t, meter/energy"), "{table}");
     gateway.kill9();
     gateway.start_process().await;
@@ -49,5 +49,5 @@ async fn charts_are_pinned_exported_limited_and_pruned() {
     gateway.put(&format!("{SITE}?prune=true"), &kept).await.expect(200);
     assert_eq!(charts(&gateway).await, json!([{"name": "more2", "values": ["a/b"], "from": "2026-01-01T00:00:00Z"}]));
     assert_eq!(gateway.put(SITE, &kept).await.expect(200).json()["changes"], json!([]));
-    assert_eq!(run(&gateway, "chart unpin more2"), "");
+    assert_eq!(run(&gateway, "chart delete more2"), "");
 }

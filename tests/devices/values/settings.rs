@@ -150,7 +150,7 @@ async fn site_file_exports_prunes_and_explains_settings() {
     assert_has(&printed, &[&format!("site.toml:3: rules.hot.when: {conflict}")]);
     let printed = apply(&gateway, GAS, "").unwrap();
     assert_has(&printed, &[&format!("site.toml:5: devices.gas.values.temperature: the rule 'hot' {conflict}")]);
-    assert_has(&run(&gateway, "device configure gas temperature --min -20").unwrap(), &["the rule 'hot'", conflict]);
+    assert_has(&run(&gateway, "device update gas temperature --min -20").unwrap(), &["the rule 'hot'", conflict]);
     let all = json!({"values": {"t": "*/temperature"}, "when": "t > 90", "then": [{"alarm": "Hot"}]});
     let checked = gateway.put("/tidegate/v1/rules/all?dryRun=true", &all).await.expect(200).json();
     assert_has(&checked["warnings"].to_string(), &[conflict]);
@@ -172,14 +172,14 @@ async fn settings_are_edited_by_any_address_and_belong_to_their_tenant() {
     let gateway = Gateway::start().await;
     let id = create_device(&gateway, "Tank", SERIAL, "tank").await;
     send(&gateway, &id, "level", 5, 1).await;
-    let error = run(&gateway, &format!("device configure id:{id} --hidden false")).unwrap_err();
+    let error = run(&gateway, &format!("device update id:{id} --hidden false")).unwrap_err();
     assert!(error.contains("--unset hidden"), "{error}");
-    let printed = run(&gateway, &format!("device configure id:{id} levle --max 9.5 --hidden")).unwrap();
+    let printed = run(&gateway, &format!("device update id:{id} levle --max 9.5 --hidden")).unwrap();
     assert_has(&printed, &["device: tank", "levle - - - - 9.5 - true", "did you mean 'level'?"]);
-    run(&gateway, "device configure tank level --unit cm --ignored-unit u --max-age 90m --class gauge").unwrap();
-    run(&gateway, "device configure tank levle --unset all").unwrap();
-    run(&gateway, "device configure tank level --unset maxAge,class").unwrap();
-    run(&gateway, "device configure tank --name Cistern").unwrap();
+    run(&gateway, "device update tank level --unit cm --ignored-unit u --max-age 90m --class gauge").unwrap();
+    run(&gateway, "device update tank levle --unset all").unwrap();
+    run(&gateway, "device update tank level --unset maxAge,class").unwrap();
+    run(&gateway, "device update tank --name Cistern").unwrap();
     let mut stream = LiveStream::open(&gateway, USER, "values=true").await;
     send(&gateway, &id, "level", 6, 2).await;
     assert_eq!(stream.next().await["values"]["level"]["unit"], "cm");
@@ -190,15 +190,15 @@ async fn settings_are_edited_by_any_address_and_belong_to_their_tenant() {
     );
     assert_eq!(gateway.put(&format!("{SETTINGS}/tank"), &stored).await.expect(200).json(), stored);
     assert_has(&run(&gateway, "device settings").unwrap(), &["tank yes Cistern - level"]);
-    assert_has(&run(&gateway, "device configure tank level --max-age 2").unwrap_err(), &["maxAge", "not a duration"]);
-    assert_has(&run(&gateway, "device configure tank --unset max").unwrap_err(), &["after the name of a value"]);
+    assert_has(&run(&gateway, "device update tank level --max-age 2").unwrap_err(), &["maxAge", "not a duration"]);
+    assert_has(&run(&gateway, "device update tank --unset max").unwrap_err(), &["after the name of a value"]);
 
     // A device's own user may rename it, but not against its settings.
     gateway.add_user("edge", "owner", "").await;
     gateway.put(&format!("/inventory/managedObjects/{id}"), &json!({"owner": "owner"})).await.expect(200);
     let rename = || gateway.put(&path("tank"), &json!({"name": "Mine"})).user("owner", PASSWORD);
     rename().await.expect(403);
-    run(&gateway, "device configure tank --unset all").unwrap();
+    run(&gateway, "device update tank --unset all").unwrap();
     assert_eq!(get_device(&gateway, "tank").await["name"], "Cistern");
     rename().await.expect(200);
     gateway.get(&format!("{SETTINGS}/tank")).await.expect_error(404, "has no settings");

@@ -91,7 +91,7 @@ fn kilowatts(message: &Value) -> f64 {
 }
 
 async fn link_to_centre(gateway: &Gateway, centre: &Gateway) {
-    let variables = centre.run(&["site", "enrol", "north", "--central", &format!("http://{}", centre.addr)], "").1;
+    let variables = centre.run(&["site", "create", "north", "--central", &format!("http://{}", centre.addr)], "").1;
     let file = "[variables]\nsite = { type = 'string' }\ncentral = { type = 'string' }\n\
                 central_key = { type = 'string', secret = true }\n\
                 [outputs.central]\nuri = '${central}'\nformat = 'tidegate'\nuser = '${site}'\n\

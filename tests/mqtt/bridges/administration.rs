@@ -76,7 +76,7 @@ async fn site_file_and_commands_manage_a_bridge_without_showing_its_secret() {
     assert!(!run("apply site.toml").contains("office"));
     assert!(run("export").contains("BRIDGE_OFFICE_PASSWORD_"));
     assert_eq!(
-        run("bridge set office --remote-prefix site1/ --set keepAliveSeconds=40"),
+        run("bridge update office --remote-prefix site1/ --set keepAliveSeconds=40"),
         "updated the bridge office\n"
     );
     let mut device = connect(&gateway, "device").await;
@@ -87,13 +87,13 @@ async fn site_file_and_commands_manage_a_bridge_without_showing_its_secret() {
     assert!(run("bridge list").contains("connected"));
     assert!(run("bridge show office").contains("password: ***\n"));
 
-    run(&format!("destination remove {address}"));
-    run("bridge set office --set enabled=false");
+    run(&format!("destination delete {address}"));
+    run("bridge update office --set enabled=false");
     publish(&mut device, "a/b", "2").await;
     fs::write(gateway.path("site.toml"), "[bridges]\n").unwrap();
     assert!(run("apply site.toml --prune --dry-run").contains("queued messages: 1"));
     run("bridge delete office");
-    run(&format!("bridge set office --uri mqtt://{address} --out a/# --set enabled=false"));
+    run(&format!("bridge create office --uri mqtt://{address} --out a/# --set enabled=false"));
     assert_eq!(get_bridge(&gateway, "office").await["status"]["queued"], 0);
     run("apply site.toml --prune");
     assert_eq!(gateway.get(BRIDGES).await.expect(200).json(), json!({"bridges": []}));

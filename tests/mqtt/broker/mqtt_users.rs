@@ -88,7 +88,7 @@ async fn guests_connect_while_their_user_exists() {
     gateway.put("/tidegate/v1/site", &site).await.expect(200);
     assert_eq!(gateway.get("/tidegate/v1/site").await.expect(200).json()["mqtt"], site["mqtt"]);
     assert_eq!(refusal(&broker, "DVES_USER", "DVES_PASS").await, BAD_LOGIN);
-    assert_eq!(run(gateway, &["user", "add", "(unknown)", "--mqtt-only"]), "");
+    assert_eq!(run(gateway, &["user", "create", "(unknown)", "--mqtt-only"]), "");
     assert_eq!(refusal(&broker, "DVES_USER", "DVES_PASS").await, None);
     assert_eq!(refusal(&broker, "admin", "wrong").await, BAD_LOGIN);
 

@@ -86,7 +86,7 @@ async fn a_persistent_session_lasts_until_a_clean_one_or_its_removal() {
     gateway.measure(&device, "u", 2).await;
     assert_eq!(clean.receive().await.json()["type"], "u");
     clean.disconnect().await;
-    let (removed, _, stderr) = gateway.run(&["consumers", "--topic", "pumps", "remove", "d:box.local@2"], "");
+    let (removed, _, stderr) = gateway.run(&["consumer", "--queue", "pumps", "delete", "d:box.local@2"], "");
     assert!(removed, "{stderr}");
     wait_for_consumers(&gateway, &["me"]).await;
 

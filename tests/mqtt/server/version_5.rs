@@ -205,6 +205,6 @@ async fn consumers_follow_the_session_expiry_and_learn_why_they_are_refused() {
     super::client_ids::wait_for_consumers(&gateway, &["billing", "dash-1"]).await;
 
     assert_eq!(late.subscribe(TOPIC, 1).await, 1);
-    assert!(gateway.run(&["consumers", "--topic", "pumps", "remove", "late"], "").0);
+    assert!(gateway.run(&["consumer", "--queue", "pumps", "delete", "late"], "").0);
     assert_disconnected(&mut late, 0x98, "notification2/pumps was unsubscribed").await;
 }

@@ -35,7 +35,7 @@ pub(crate) struct Site {
     fan: Fan,
     /// The fan's path at the centre.
     path: String,
-    /// What `tidegate site enrol` has printed.
+    /// What `tidegate site create` has printed.
     variables: String,
 }
 
@@ -44,7 +44,7 @@ impl Site {
     pub(crate) async fn install(centre: &Gateway, name: &str, builder: GatewayBuilder) -> Self {
         let gateway = builder.config(SITE_CONFIG).start().await;
         let network = Network::start(centre.addr).await;
-        let variables = cli(centre, &["site", "enrol", name, "--central", &format!("http://{}", network.addr)]).await;
+        let variables = cli(centre, &["site", "create", name, "--central", &format!("http://{}", network.addr)]).await;
         let fan = Fan::connect(&gateway).await;
         let path = format!("/tidegate/v1/devices/{name}:device:fan");
         let mut site = Self { gateway, network, fan, path, variables };

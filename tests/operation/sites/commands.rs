@@ -43,10 +43,12 @@ async fn enrolled_site_connects_and_its_replacement_continues_the_history() {
     let mut centre = Gateway::with_config(TLS).await;
     let file = centre.path("north.toml");
     let out = file.to_str().unwrap();
-    run(&centre, &format!("site enrol north --out {out} --central https://{}", centre.listener_addr("https")));
+    run(&centre, &format!("site create north --output {out} --central https://{}", centre.listener_addr("https")));
     assert_eq!(file.metadata().unwrap().mode() & 0o777, 0o600);
-    assert!(centre.run(&["site", "enrol", "south", "--out", out], "").2.contains("north.toml exists"));
-    assert!(centre.run(&["site", "enrol", "south", "--replace", "--out", out], "").2.contains("has no key of south"));
+    assert!(centre.run(&["site", "create", "south", "--output", out], "").2.contains("north.toml exists"));
+    assert!(
+        centre.run(&["site", "create", "south", "--replace", "--output", out], "").2.contains("has no key of south")
+    );
     let old_box = start_box(&fs::read_to_string(&file).unwrap()).await;
     wait_for_readings(&centre, 1).await;
     let report = wait_for_json(&centre, &format!("{SITES}/north"), "/report", &json!({"backlogMessages": 0})).await;
@@ -59,7 +61,7 @@ async fn enrolled_site_connects_and_its_replacement_continues_the_history() {
     run(&centre, "site revoke north");
     let knows_why = async || old_box.run(&["status"], "").1.contains("This key was revoked").then_some(());
     eventually("the revocation in the site's status", knows_why).await;
-    run(&centre, &format!("site enrol north --replace --out {out}"));
+    run(&centre, &format!("site create north --replace --output {out}"));
     let _new_box = start_box(&fs::read_to_string(&file).unwrap()).await;
     wait_for_readings(&centre, 2).await;
     centre.stop().await;
@@ -70,25 +72,25 @@ async fn bad_input_names_its_cause() {
     let centre = Gateway::with_config("[limits]\nobjects_per_tenant = 500").await;
     let north = MockSite::enrol(&centre, "north").await;
     for (line, reason) in [
-        ("enrol NORTH", "tidegate site create north --replace"),
-        ("enrol north:device", "name: must have 1 to 48"),
-        ("enrol ..", "begin with a letter"),
-        ("enrol south --central central.example", "give a URL"),
-        ("enrol south --central https://a:b@central.example", "without a login"),
-        ("enrol south --out missing/south.toml", "cannot write"),
-        ("enrol south --replace", "no such site"),
-        ("enrol north --replace --max-devices 5", "cannot be used with"),
-        ("enrol south --max-devices 251", "maxDevices: all sites together may have 450, and would have 451"),
-        ("set north --max-values 9001", "maxValues: all sites together may have 9000"),
-        ("set north --disk-weight 0", "diskWeight"),
-        ("set north", "nothing to change"),
+        ("create NORTH", "tidegate site create north --replace"),
+        ("create north:device", "name: must have 1 to 48"),
+        ("create ..", "begin with a letter"),
+        ("create south --central central.example", "give a URL"),
+        ("create south --central https://a:b@central.example", "without a login"),
+        ("create south --output missing/south.toml", "cannot write"),
+        ("create south --replace", "no such site"),
+        ("create north --replace --max-devices 5", "cannot be used with"),
+        ("create south --max-devices 251", "maxDevices: all sites together may have 450, and would have 451"),
+        ("update north --max-values 9001", "maxValues: all sites together may have 9000"),
+        ("update north --disk-weight 0", "diskWeight"),
+        ("update north", "nothing to change"),
     ] {
         let (succeeded, stdout, stderr) =
             centre.run(&["site"].into_iter().chain(line.split(' ')).collect::<Vec<_>>(), "");
         assert!(!succeeded && stdout.is_empty() && stderr.contains(reason), "{line}: {stdout}{stderr}");
     }
     centre.put(&north.path("/limits"), &json!({"maxDevice": 1})).await.expect_error(422, "did you mean 'maxDevices'");
-    assert!(centre.run(&["site", "enrol", "south"], "").2.contains("other machines cannot reach"));
+    assert!(centre.run(&["site", "create", "south"], "").2.contains("other machines cannot reach"));
 
     let text = "\u{1b}[2J\nsouth".repeat(500);
     north.report(&centre, &json!({"version": text, "problems": vec![&text; 50], "newField": 1})).await.expect(204);

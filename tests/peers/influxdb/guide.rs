@@ -90,7 +90,7 @@ async fn readme_filter_passes_only_the_hot_reading_to_an_offline_consumer() {
     let printed = terminal.paste(receive);
     assert!(printed.contains(r#""value":28.5"#), "{printed}");
     assert_eq!(terminal.paste(replay), printed);
-    assert_eq!(terminal.paste("tidegate consumers 2>&1"), "there are no consumers\n");
+    assert_eq!(terminal.paste("tidegate consumer list 2>&1"), "there are no consumers\n");
     terminal.paste_until(show_device, "28.5 °C").await;
 }
 
@@ -122,7 +122,7 @@ async fn guide_consumer_receives_over_websocket_mqtt_and_http() {
     }
 
     terminal.paste(clean_up);
-    let leftovers = terminal.paste("tidegate subscriptions 2>&1\ntidegate consumers 2>&1");
+    let leftovers = terminal.paste("tidegate subscription list 2>&1\ntidegate consumer list 2>&1");
     assert_eq!(leftovers, "there are no subscriptions\nthere are no consumers\n");
 }
 

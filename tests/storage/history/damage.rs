@@ -25,7 +25,7 @@ struct SealedStore {
 
 impl SealedStore {
     async fn new(noise_bytes: usize) -> Self {
-        let mut gateway = Gateway::with_config("[store]\nrecover_at_start = true").await;
+        let mut gateway = Gateway::start().await;
         let devices = post_sample(&gateway, noise_bytes).await;
         let serial = json!({"externalId": "P-1", "type": "c8y_Serial"});
         gateway.post(&format!("/identity/globalIds/{}/externalIds", devices[0]), &serial).await.expect(201);

@@ -86,9 +86,9 @@ async fn wrong_reading_is_deleted_and_the_other_values_keep_their_bytes() {
         assert_eq!(device(&gateway, serial).await["values"]["total"]["value"], 2401.5);
 
         // One of the measurements has no other value.
-        let (succeeded, output) = run(&gateway, &format!("remove-value {serial} total"));
+        let (succeeded, output) = run(&gateway, &format!("delete-value {serial} total"));
         assert!(!succeeded && output.contains("would remove total with 4 readings; add --yes"), "{output}");
-        assert!(run(&gateway, &format!("remove-value {serial} total --yes")).0);
+        assert!(run(&gateway, &format!("delete-value {serial} total --yes")).0);
         assert_eq!(list(&gateway, &format!("&source={id}")).await.len(), 5);
         history(&gateway, &statistics).await.expect_error(404, "no such value");
         let series = gateway.get(&format!("/inventory/managedObjects/{id}/supportedSeries")).await.expect(200).json();
@@ -174,7 +174,7 @@ async fn long_deletion_survives_sealing_a_kill_damage_and_a_full_disk() {
 
     // The first step has been committed. The pause makes the response a stream.
     switches.hold("chunk-rewrite");
-    let mut command = gateway.cli_command(&["device", "remove-value", "pump", "a", "--yes"], "");
+    let mut command = gateway.cli_command(&["device", "delete-value", "pump", "a", "--yes"], "");
     let output = tokio::task::spawn_blocking(move || command.output().unwrap());
     switches.reached("chunk-rewrite").await;
     tokio::time::sleep(Duration::from_millis(1200)).await;

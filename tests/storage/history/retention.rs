@@ -92,10 +92,10 @@ async fn the_default_is_two_years_and_an_operator_changes_it_without_a_restart()
     for days in [json!(0), json!(36_501), json!(1.5), json!("7")] {
         gateway.put(RETENTION, &json!({"measurementsDays": days})).await.expect_error(422, "measurementsDays");
     }
-    let (succeeded, _, error) = gateway.run(&["retention", "set", "100"], "");
+    let (succeeded, _, error) = gateway.run(&["retention", "update", "100"], "");
     assert!(!succeeded && error.contains("(about 3 readings); add --yes"), "{error}");
     assert_eq!(gateway.get(RETENTION).await.json()["setBy"], "default");
-    assert!(gateway.run(&["retention", "set", "100", "--yes"], "").0);
+    assert!(gateway.run(&["retention", "update", "100", "--yes"], "").0);
     wait_for_ages(&gateway, USER, &[3]).await;
     eventually("each is counted once", async || {
         (gateway.metric("tidegate_objects_deleted_total").await == 5.0).then_some(())
@@ -381,7 +381,7 @@ async fn purging_a_tenant_deletes_its_chunks() {
     post_large(&gateway, &gateway.tenant("plant").await, &[3]).await;
     post_large(&gateway, USER, &[4]).await;
     assert_eq!(compact(&gateway).await["sealed"], 2);
-    assert!(gateway.run(&["tenant", "remove", "plant", "--purge"], "").0);
+    assert!(gateway.run(&["tenant", "delete", "plant", "--purge"], "").0);
     eventually("the device is deleted", async || {
         (select_number(&gateway, "SELECT count(*) FROM gone").await == 1).then_some(())
     })

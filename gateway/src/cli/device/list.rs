@@ -1,7 +1,6 @@
 //! `tidegate device list`
 
 use std::collections::{BTreeSet, HashMap};
-use std::io::{self, IsTerminal as _};
 
 use anyhow::Context as _;
 use bytes::Bytes;
@@ -42,10 +41,10 @@ pub(super) struct ListArgs {
     /// Sort by area and name, instead of by id
     #[arg(long)]
     by_area: bool,
-    /// Show all current values of each device, also in a pipe or as JSON
+    /// Show all current values of each device, also as JSON
     #[arg(long)]
     values: bool,
-    /// Show numbers, types and availability instead of values; the default in a pipe
+    /// Show numbers, types and availability instead of values
     #[arg(long, conflicts_with = "values")]
     no_values: bool,
     /// Print JSON, including the external ids
@@ -66,8 +65,8 @@ pub(super) async fn run(client: &GatewayClient, args: &ListArgs) -> anyhow::Resu
     let limit = usize::try_from(args.limit).unwrap_or(usize::MAX);
     let has_more = devices.len() > limit;
     devices.truncate(limit);
-    // Scripts rely on the table without values. Only that table works for a user who may read just its own devices.
-    let defaults_to_values = io::stdout().is_terminal() && !args.json && !details.is_empty();
+    // Only the table without values works for a user who may read just its own devices.
+    let defaults_to_values = !args.json && !details.is_empty();
     if args.values || (defaults_to_values && !args.no_values) {
         list_values(client, &devices, args).await?;
     } else {

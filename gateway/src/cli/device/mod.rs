@@ -41,12 +41,11 @@ pub(crate) struct DeviceArgs {
 
 #[derive(Subcommand, Debug)]
 enum DeviceCommand {
-    /// List devices; in a terminal, with their current values
+    /// List devices with their current values
     List(ListArgs),
     /// Show a device with its current values
     Show(TargetArgs),
     /// Change the settings of a device or of one of its values; the device need not exist yet
-    #[command(alias = "configure")]
     Update(UpdateArgs),
     /// Delete a device with its data, after its rules have switched it off; if it still reports, it appears again under
     /// its settings and rules
@@ -76,7 +75,6 @@ enum DeviceCommand {
     /// Delete wrong readings of a value; the device's other values stay
     DeleteReadings(DeleteReadingsArgs),
     /// Delete a value with its history; it returns if it is reported again
-    #[command(alias = "remove-value")]
     DeleteValue(DeleteValueArgs),
     /// Send SmartREST rows over MQTT as a device and print the responses; fails on an error response
     Send(SendArgs),

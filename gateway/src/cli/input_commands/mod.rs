@@ -96,7 +96,6 @@ enum InputCommand {
         limit: u32,
     },
     /// Delete the held messages that cannot be decoded, so that any behind them continue
-    #[command(alias = "discard")]
     DiscardHeld {
         #[command(flatten)]
         input: InputName,

@@ -60,10 +60,8 @@ enum OutputCommand {
     /// Delete an output with its waiting messages and dead letters
     Delete(OutputName),
     /// Pause an output; messages wait in its queue
-    #[command(alias = "pause")]
     Disable(OutputName),
     /// Let a paused output continue
-    #[command(alias = "resume")]
     Enable(OutputName),
     /// Send a test message; exits with 1 if the endpoint does not accept it
     Test(OutputName),
@@ -92,7 +90,7 @@ struct CreateArgs {
     /// The output's name, of letters, digits, hyphens and underscores, such as head-office
     name: String,
     /// Do not send until `tidegate output enable`
-    #[arg(long = "disabled", alias = "paused")]
+    #[arg(long = "disabled")]
     paused: bool,
     /// Read the non-persistent queue of that subscription
     #[arg(long)]

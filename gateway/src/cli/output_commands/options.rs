@@ -47,9 +47,6 @@ pub(super) struct OutputOptions {
     /// Maximum number of publications or requests per second
     #[arg(long, value_name = "N")]
     max_per_second: Option<u64>,
-    /// Has no effect, because outputs always have dead letters
-    #[arg(long = "dead-letters", hide = true, value_parser = ["true"])]
-    _dead_letters: Option<String>,
     /// Any fields of `push` as a JSON object, such as '{"keepAliveSeconds":60}'; null removes a field
     #[arg(long, value_name = "JSON", value_parser = parse_object)]
     options: Option<Map<String, Value>>,

@@ -23,7 +23,7 @@ pub(super) struct CompileArgs {
     #[arg(long = "for", value_name = "PROCESSOR", value_enum)]
     processor: Option<CompileTarget>,
     /// Output directory; copy its files into plugin-cache in the target gateway's data directory
-    #[arg(long, alias = "out", value_name = "DIR")]
+    #[arg(long, value_name = "DIR")]
     output: PathBuf,
 }
 

@@ -206,8 +206,8 @@ impl ExplainTarget {
         if let Some(id) = &self.subscription {
             return Ok(vec![(id.clone(), None)]);
         }
-        // In version 0.4, --topic also named the queue.
-        let queue = self.queue.as_ref().or(self.topic.as_ref());
+        ensure!(self.topic.is_none(), "--topic is for a raw message, and needs --input; select a queue with --queue");
+        let queue = self.queue.as_ref();
         let query = queue.map(|name| format!("?subscription={}", encode_path_segment(name)));
         let path = format!("/notification2/subscriptions{}", query.unwrap_or_default());
         let with_heading = |subscription: &Value| {

@@ -107,7 +107,7 @@ enum PluginCommand {
         #[arg(long, value_name = "N", value_parser = parse_version, default_value = LATEST)]
         version: String,
         /// File to create; it must not exist (default: the plugin name plus .wasm or .js)
-        #[arg(long, alias = "out", value_name = "FILE")]
+        #[arg(long, value_name = "FILE")]
         output: Option<PathBuf>,
     },
     /// Release a plugin or version from quarantine and retry its held messages

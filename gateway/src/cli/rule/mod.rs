@@ -48,9 +48,6 @@ enum RuleCommand {
     Update(Box<RuleDefinitionArgs>),
     /// Delete a rule, finish its safe commands, and switch off what it has switched on, unless "on" is its safe state
     Delete(RuleName),
-    /// Create a rule, or change the given options of an existing one
-    #[command(hide = true)]
-    Set(Box<RuleDefinitionArgs>),
     /// Run a rule's actions once, as its trigger would
     Run(RuleName),
     /// Start a disabled rule
@@ -90,7 +87,6 @@ pub(crate) async fn run(RuleArgs { gateway, json, command }: RuleArgs) -> anyhow
         }
         RuleCommand::Create(args) => save(&client, &args, SaveMode::Create, json).await,
         RuleCommand::Update(args) => save(&client, &args, SaveMode::Update, json).await,
-        RuleCommand::Set(args) => save(&client, &args, SaveMode::CreateOrUpdate, json).await,
         RuleCommand::Run(RuleName { name }) => run_once(&client, &name, json).await,
         RuleCommand::Enable(RuleName { name }) => set_enabled(&client, &name, true, json).await,
         RuleCommand::Disable(RuleName { name }) => set_enabled(&client, &name, false, json).await,

@@ -94,10 +94,6 @@ impl Database {
         let _ = File::open(&self.dir).and_then(flush_file);
     }
 
-    fn may_recover(&self) -> bool {
-        self.config.recover_at_start != Some(false)
-    }
-
     async fn open_recovering(&self) -> anyhow::Result<Store> {
         if let Some(fault) = &self.known_fault {
             return Err(StoreError::Disk(fault.clone()).into());
@@ -105,9 +101,9 @@ impl Database {
         // Recovery also saves the commits that follow a damaged WAL frame. With durability `second`, such frames are
         // normal after a power cut.
         let flushes_each_commit = self.config.durability == Durability::Commit;
-        if self.may_recover() && self.damage_marker().exists() {
+        if self.config.recover_at_start && self.damage_marker().exists() {
             self.recover(DAMAGED).await?;
-        } else if self.may_recover()
+        } else if self.config.recover_at_start
             && flushes_each_commit
             && tidegate_store::has_damaged_wal(&self.dir).await
             && let Err(error) = self.recover(DAMAGED_WAL).await
@@ -117,7 +113,7 @@ impl Database {
         }
         let store = match Store::open(&self.dir, &self.config).await {
             // An interrupted recovery leaves no database.
-            Err(error @ (StoreError::Damaged(_) | StoreError::Lost)) if self.may_recover() => {
+            Err(error @ (StoreError::Damaged(_) | StoreError::Lost)) if self.config.recover_at_start => {
                 if let Err(failure) = self.recover(DAMAGED).await {
                     let is_hopeless =
                         matches!(failure.downcast_ref(), Some(RecoverError::Missing | RecoverError::NothingReadable));
@@ -138,7 +134,6 @@ impl Database {
             None => DiskFault::of_error(error.downcast_ref()?),
             Some(RecoverError::Store(StoreError::Newer | StoreError::Foreign | StoreError::Locked)) => None,
             Some(RecoverError::Store(StoreError::NotPermitted)) => None,
-            Some(_) if self.config.recover_at_start.is_some() => None,
             Some(cause) => Some(DiskFault::Damaged(format!("the recovery has failed: {cause}"))),
         }
     }

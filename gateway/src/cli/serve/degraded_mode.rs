@@ -5,7 +5,6 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::anyhow;
 use tidegate_engine::writer::WriteError;
 use tidegate_store::{DiskFault, DiskOverlay, PreparedRecovery, ReadFault};
 use tokio::time::{Instant, sleep};
@@ -35,18 +34,17 @@ pub(super) struct RestartDecision {
     pub(super) recovery: Option<PreparedRecovery>,
 }
 
-/// Resolves when the gateway should restart, or with the error that it should exit with. `can_restart` tells whether a
-/// new start would accept the configuration.
+/// Resolves when the gateway should restart. `can_restart` tells whether a new start would accept the configuration.
 pub(super) async fn wait_until_restart_is_due(
     database: &Database,
     overlay: &Arc<DiskOverlay>,
     earlier_restarts: u32,
     can_restart: impl Fn() -> bool,
-) -> anyhow::Result<RestartDecision> {
+) -> RestartDecision {
     let started = Instant::now();
     tokio::select! {
         () = overlay.wait_for_fault() => {}
-        damage = wait_for_damage(database) => overlay.degrade(damage?),
+        damage = wait_for_damage(database) => overlay.degrade(damage),
     }
     let fault = overlay.fault().expect("invariant: the store has just been degraded");
     tracing::error!(%fault, "running in the degraded mode: nothing is stored until the disk works again");
@@ -57,23 +55,21 @@ pub(super) async fn wait_until_restart_is_due(
         let recovery = if matches!(fault, DiskFault::Damaged(_)) { prepare_recovery(database).await } else { None };
         wait_for_working_disk(overlay, stable_time).await;
         if can_restart() {
-            return Ok(RestartDecision { count: count.saturating_add(1), recovery });
+            return RestartDecision { count: count.saturating_add(1), recovery };
         }
         sleep(RECOVERY_RETRY_INTERVAL).await;
     }
 }
 
-/// Resolves with the damage that a read has found, unless `store.recover_at_start` asks for something else.
-async fn wait_for_damage(database: &Database) -> anyhow::Result<DiskFault> {
+/// Resolves with the damage that a read has found, unless `store.recover_at_start` is off.
+async fn wait_for_damage(database: &Database) -> DiskFault {
     let finding = tidegate_store::wait_for_damage().await;
-    let setting = database.config.recover_at_start;
-    let is_requested = setting != Some(false) && database.request_recovery();
-    match setting {
-        None => Ok(DiskFault::Damaged(finding)),
-        Some(true) if is_requested => Err(anyhow!(WILL_RECOVER)),
+    if !database.config.recover_at_start {
         // A restart would not help, and this process can still deliver the readable data.
-        Some(_) => pending().await,
+        return pending().await;
     }
+    database.request_recovery();
+    DiskFault::Damaged(finding)
 }
 
 /// Returns `None` if the database is intact after all.
@@ -130,10 +126,9 @@ pub(super) fn retry_start(error: anyhow::Error, database: &Database, previous: R
     if error.is::<NotOpened>() {
         return Err(error);
     }
-    let setting = database.config.recover_at_start;
     let is_damaged = matches!(tidegate_store::read_fault(), Some(ReadFault::Damaged(_)));
-    if is_damaged && setting != Some(false) && database.request_recovery() {
-        if setting.is_some() || previous.count > 0 {
+    if is_damaged && database.config.recover_at_start && database.request_recovery() {
+        if previous.count > 0 {
             return Err(error.context(WILL_RECOVER));
         }
         tracing::error!("starting again to recover the database: {error:#}");

@@ -237,7 +237,7 @@ async fn serve(args: ServeArgs, previous: Restart) -> anyhow::Result<Option<Rest
     };
     let mut decision = tokio::select! {
         () = signals.wait() => None,
-        result = degraded_mode::wait_until_restart_is_due(&database, &overlay, previous.count, can_restart) => Some(result?),
+        due = degraded_mode::wait_until_restart_is_due(&database, &overlay, previous.count, can_restart) => Some(due),
     };
     if decision.is_some() {
         tracing::info!("the disk works again; restarting to leave the degraded mode");

@@ -15,10 +15,10 @@ use super::client::{ClientArgs, GatewayClient, decode};
 use super::output_commands::held::HeldCommand;
 use super::plugin::arguments::{subscription_path, versioned_name};
 use super::plugin::rollout;
-use super::queue::QueueTerm;
 use super::terminal::{cell, labelled_lines, plugin_name, print, print_result, table, text};
 
 const SUBSCRIPTIONS_PATH: &str = "/notification2/subscriptions";
+const COLUMNS: [&str; 9] = ["ID", "QUEUE", "PERSISTENCE", "CONTEXT", "SOURCE", "APIS", "TYPES", "PLUGINS", "CANARY"];
 
 /// `tidegate subscription`
 #[derive(Args, Debug)]
@@ -29,7 +29,7 @@ pub(crate) struct SubscriptionArgs {
     #[arg(long, global = true)]
     json: bool,
     #[command(subcommand)]
-    command: Option<SubscriptionCommand>,
+    command: SubscriptionCommand,
 }
 
 #[derive(Subcommand, Debug)]
@@ -44,9 +44,6 @@ enum SubscriptionCommand {
     Update(Box<UpdateArgs>),
     /// Delete a subscription, or all that feed a queue; the queue's consumers remain, with their pending messages
     Delete(SubscriptionSelection),
-    /// Like `delete`, but prints what version 0.4 printed
-    #[command(hide = true)]
-    Remove(SubscriptionSelection),
     #[command(flatten)]
     Held(HeldCommand<SubscriptionId>),
 }
@@ -58,7 +55,7 @@ struct SubscriptionSelection {
     #[arg(value_name = "SUBSCRIPTION", value_parser = NonEmptyStringValueParser::new())]
     id: Option<String>,
     /// Queue name, which is also the name of its subscriptions
-    #[arg(long, alias = "topic", value_name = "NAME")]
+    #[arg(long, value_name = "NAME")]
     queue: Option<String>,
 }
 
@@ -76,23 +73,21 @@ struct SubscriptionId {
 pub(crate) async fn run(SubscriptionArgs { gateway, json, command }: SubscriptionArgs) -> anyhow::Result<()> {
     let client = gateway.client()?;
     match command {
-        Some(SubscriptionCommand::List) => list(&client, QueueTerm::Queue, json).await,
-        None => list(&client, QueueTerm::Topic, json).await,
-        Some(SubscriptionCommand::Show(SubscriptionId { id })) => show(&client, &id, json).await,
-        Some(SubscriptionCommand::Create(args)) => definition::create(&client, &args, json).await,
-        Some(SubscriptionCommand::Update(args)) => definition::update(&client, &args, json).await,
-        Some(SubscriptionCommand::Delete(selection)) => delete(&client, selection, QueueTerm::Queue, json).await,
-        Some(SubscriptionCommand::Remove(selection)) => delete(&client, selection, QueueTerm::Topic, false).await,
-        Some(SubscriptionCommand::Held(command)) => command.run(&client, &command.owner().id, json).await,
+        SubscriptionCommand::List => list(&client, json).await,
+        SubscriptionCommand::Show(SubscriptionId { id }) => show(&client, &id, json).await,
+        SubscriptionCommand::Create(args) => definition::create(&client, &args, json).await,
+        SubscriptionCommand::Update(args) => definition::update(&client, &args, json).await,
+        SubscriptionCommand::Delete(selection) => delete(&client, selection, json).await,
+        SubscriptionCommand::Held(command) => command.run(&client, &command.owner().id, json).await,
     }
 }
 
-async fn list(client: &GatewayClient, term: QueueTerm, json: bool) -> anyhow::Result<()> {
+async fn list(client: &GatewayClient, json: bool) -> anyhow::Result<()> {
     let mut subscriptions = client.get_all_pages(SUBSCRIPTIONS_PATH, "subscriptions").await?;
     for subscription in &mut subscriptions {
         add_canary(client, subscription).await?;
     }
-    let table = if json { Vec::new() } else { subscription_table(&subscriptions, term)? };
+    let table = if json { Vec::new() } else { subscription_table(&subscriptions)? };
     print_result(json, json!({"subscriptions": subscriptions}), &table, "there are no subscriptions")
 }
 
@@ -102,7 +97,7 @@ async fn show(client: &GatewayClient, id: &str, json: bool) -> anyhow::Result<()
     if json {
         return print(&[subscription]);
     }
-    let mut fields: Vec<_> = headers(QueueTerm::Queue).into_iter().zip(cells(&subscription)?).collect();
+    let mut fields: Vec<_> = COLUMNS.into_iter().zip(cells(&subscription)?).collect();
     if let Some(fragments) = subscription.get("fragmentsToCopy") {
         fields.push(("fragments", cell(fragments)));
     }
@@ -112,12 +107,7 @@ async fn show(client: &GatewayClient, id: &str, json: bool) -> anyhow::Result<()
     print(&labelled_lines(fields))
 }
 
-async fn delete(
-    client: &GatewayClient,
-    selection: SubscriptionSelection,
-    term: QueueTerm,
-    json: bool,
-) -> anyhow::Result<()> {
+async fn delete(client: &GatewayClient, selection: SubscriptionSelection, json: bool) -> anyhow::Result<()> {
     let report = |line: String| if json { Ok(()) } else { print(&[line]) };
     if let Some(id_or_name) = selection.id {
         let subscription = client.get_unlimited(&subscription_path(&id_or_name)).await?;
@@ -131,7 +121,7 @@ async fn delete(
     ensure!(!subscriptions.is_empty(), "there is no subscription '{queue}'; `tidegate subscription list` lists them");
     for id in subscriptions.iter().map(|entry| text(&entry["id"])) {
         client.delete(&format!("{SUBSCRIPTIONS_PATH}/{}", encode_path_segment(id))).await?;
-        report(format!("deleted subscription {id} of {} {queue}", term.word()))?;
+        report(format!("deleted subscription {id} of queue {queue}"))?;
     }
     Ok(())
 }
@@ -148,14 +138,9 @@ async fn add_canary(client: &GatewayClient, subscription: &mut Value) -> anyhow:
     Ok(())
 }
 
-fn headers(term: QueueTerm) -> [&'static str; 9] {
-    ["ID", term.heading(), "PERSISTENCE", "CONTEXT", "SOURCE", "APIS", "TYPES", "PLUGINS", "CANARY"]
-}
-
-fn subscription_table(subscriptions: &[Value], term: QueueTerm) -> anyhow::Result<Vec<String>> {
-    let headers = headers(term);
+fn subscription_table(subscriptions: &[Value]) -> anyhow::Result<Vec<String>> {
     let rows = subscriptions.iter().map(cells).collect::<anyhow::Result<Vec<_>>>()?;
-    Ok(table(&headers, headers.len(), rows.into_iter()))
+    Ok(table(&COLUMNS, COLUMNS.len(), rows.into_iter()))
 }
 
 fn cells(entry: &Value) -> anyhow::Result<Vec<String>> {

@@ -3,7 +3,6 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod conventions;
-mod released;
 
 use super::*;
 

@@ -233,22 +233,22 @@ async fn context_command_adds_lists_shows_and_removes() {
         printed
     };
     fs::write(gateway.path("rooms.jsonld"), format!("\u{feff}{}", document("Zimmer"))).unwrap();
-    run(&["add", "rooms.jsonld", ROOMS, "urn:rooms:2"], "");
+    run(&["create", "rooms.jsonld", ROOMS, "urn:rooms:2"], "");
     let shown = run(&["show", ROOMS], "");
     assert_eq!(serde_json::from_str::<Value>(&shown).unwrap(), document("Zimmer"));
-    run(&["add", "-", "urn:rooms:3"], &shown);
+    run(&["create", "-", "urn:rooms:3"], &shown);
     for url in [ROOMS, "urn:rooms:2", "urn:rooms:3"] {
         assert_eq!(type_with_context(&gateway, url).await, "Zimmer");
     }
-    run(&["remove", "urn:rooms:2", "urn:rooms:3"], "");
+    run(&["delete", "urn:rooms:2", "urn:rooms:3"], "");
     let list = run(&["list"], "");
     let rows: Vec<Vec<_>> = list.lines().skip(1).map(|line| line.split_whitespace().collect()).collect();
     assert_eq!(rows, [[ROOMS, "Cached", "stored", "1"], [LISTED_CORE, "Cached", "built-in", "-"]]);
     assert_eq!(serde_json::from_str::<Value>(&run(&["list", "--json"], "")).unwrap()[0]["URL"], ROOMS);
 
     for (arguments, input, cause, detail) in [
-        (&["context", "add", "missing.jsonld", ROOMS][..], "", "cannot read missing.jsonld", "No such file"),
-        (&["context", "add", "-", ROOMS], "{}", "@context: is missing", "400 Bad Request"),
+        (&["context", "create", "missing.jsonld", ROOMS][..], "", "cannot read missing.jsonld", "No such file"),
+        (&["context", "create", "-", ROOMS], "{}", "@context: is missing", "400 Bad Request"),
         (&["context", "show", "urn:rooms:2"], "", "there is no context", "404 Not Found"),
     ] {
         let (succeeded, _, errors) = gateway.run(arguments, input);

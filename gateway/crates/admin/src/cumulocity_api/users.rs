@@ -179,7 +179,7 @@ pub(crate) async fn get_current(
     Ok(read_response(&headers, media, body))
 }
 
-/// PUT `/user/currentUser`. Any user may change their own password and profile.
+/// PUT `/user/currentUser`. Any user may change their own profile.
 pub(crate) async fn update_current(
     State(app): AdminStateExtractor,
     caller: Caller,
@@ -192,6 +192,9 @@ pub(crate) async fn update_current(
     }
     if fields.is_mqtt_only == Some(true) {
         return Err(InvalidInput::new("mqttOnly", "cannot be changed here").into());
+    }
+    if fields.password.is_some() {
+        return Err(InvalidInput::new("password", "cannot be changed here; use PUT /user/currentUser/password").into());
     }
     let account = update_user(&app, principal, &principal.user, fields).await?;
     let (media_name, body) = render_current(&caller, &headers, &account);

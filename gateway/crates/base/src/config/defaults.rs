@@ -265,7 +265,7 @@ impl Default for StoreConfig {
             durability: Durability::Commit,
             max_commit_delay_ms: 0,
             backup_before_upgrade: None,
-            recover_at_start: None,
+            recover_at_start: true,
         }
     }
 }

@@ -663,10 +663,9 @@ pub struct StoreConfig {
     /// If unset, the upgrade goes on without a copy that does not fit or takes too long. With `true`, the start
     /// fails if the copy cannot be made.
     pub backup_before_upgrade: Option<bool>,
-    /// If unset, a damaged database is [recovered](storage.md#recover-a-damaged-database) at startup, and in the
-    /// degraded mode while the gateway runs. With `true`, a running gateway that finds damage exits instead, so that its
-    /// service manager restarts it. With `false`, nothing is recovered, and damage prevents the start.
-    pub recover_at_start: Option<bool>,
+    /// [Recovers](storage.md#recover-a-damaged-database) a damaged database at startup, and in the degraded mode while
+    /// the gateway runs. With `false`, nothing is recovered, and damage prevents the start.
+    pub recover_at_start: bool,
 }
 
 /// When commits are flushed to the disk.

@@ -11,7 +11,6 @@
 mod catalog;
 mod counters;
 mod log_escaping;
-mod log_filter;
 mod log_throttle;
 mod process;
 #[cfg(test)]
@@ -30,6 +29,7 @@ pub use counters::{
 pub use log_throttle::LogThrottle;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 pub use refused_publications::{EXAMPLE_BYTES, RefusalReason, RefusalSummary, RefusedPublication, refusal_summaries};
+use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
@@ -48,7 +48,7 @@ const HISTOGRAM_DRAIN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts logging to stderr. Call it once per process.
 pub fn start_logging(log: &LogConfig) -> anyhow::Result<()> {
-    let filter = log_filter::parse(&log.filter).with_context(|| format!("log.filter '{}' is not valid", log.filter))?;
+    let filter: Targets = log.filter.parse().with_context(|| format!("log.filter '{}' is not valid", log.filter))?;
     log_escaping::escape_panics();
     let layer = tracing_subscriber::fmt::layer();
     let init_result = match log.format {

@@ -233,12 +233,10 @@ impl TopicConsumer {
         self.temporary.is_some() && self.last_lost.replace(id) != Some(id)
     }
 
-    /// Handles the PUBACKs with an error code. For a frame, that is an acknowledgement, as released.
+    /// Rejects the messages whose PUBACK has an error code.
     pub(super) async fn refuse(&mut self, app: &App, tags: &[DeliveryTag]) {
         for &(key, id) in tags {
-            if key & PayloadFormat::Frame.bit() != 0 {
-                self.acknowledge(app, &[(key, id)]).await;
-            } else if self.has_sent((key, id)) {
+            if self.has_sent((key, id)) {
                 self.awaited_formats.remove(&id);
                 self.delivery.connection.record_refusal();
                 failure_policy(app).reject(&self.delivery, id, "the client's PUBACK had an error code").await;
