@@ -89,7 +89,7 @@ fn generate_paths(build: &mut SchemaBuilder<'_>) -> Map<String, Value> {
     paths
 }
 
-/// The method and the words of the path, such as `getRulesByName`. So an id is as stable as its path.
+/// Builds an `operationId` such as `getRulesByName` from the method and the path, so that it is as stable as the path.
 fn operation_id(method: &str, path: &str) -> String {
     let path = path.strip_prefix("/tidegate/v1").unwrap_or(path).replace('{', "by/");
     let mut id = method.to_ascii_lowercase();
@@ -121,7 +121,7 @@ fn set_ids_and_security(text: &mut String) {
     }
 }
 
-/// Leaves the other schemas alone, so that those which are written by hand keep their layout.
+/// Applies `to_portable` to the named schemas. Only changed ones are written, so hand-written ones keep their layout.
 fn rewrite_unportable_schemas(text: &mut String) {
     let document: Value = serde_json::from_str(text).unwrap();
     let schemas = &document["components"]["schemas"];

@@ -25,7 +25,7 @@ fn rewrite(schema: &mut Schema) {
     if keywords.get("const").is_some_and(Value::is_boolean) {
         keywords.entry("type").or_insert(json!("boolean"));
     }
-    // A generated class cannot have a default, and an empty one says nothing.
+    // `openapi-python-client` rejects a default for an object, and an empty default carries no information.
     if has_type(keywords, "object") && keywords.get("default") == Some(&json!({})) {
         keywords.remove("default");
     }
@@ -41,7 +41,8 @@ fn has_type(keywords: &Map<String, Value>, name: &str) -> bool {
     }
 }
 
-/// A generator takes a schema with a single base for an alias, and ignores the fields that it adds.
+/// Moves a schema's own fields into `allOf`, after its base. `openapi-python-client` would otherwise treat the schema
+/// as an alias of the base.
 fn move_fields_beside_base(keywords: &mut Map<String, Value>) {
     let base = match keywords.get("allOf").and_then(Value::as_array).map(Vec::as_slice) {
         Some([base]) => base.clone(),

@@ -44,7 +44,8 @@ pub(super) fn schemas() -> Vec<(String, Value)> {
     schemas
 }
 
-/// Turns the title of a kind of output into a schema name. Generators of clients would name its class after the title.
+/// Replaces the `title` of an output kind's schema with a name such as `StreamTarget`. Client generators name classes
+/// after titles, and the title `Stream` would collide with the schema of that name.
 fn name_target(mut schema: Value) -> (String, Value) {
     let title = schema.as_object_mut().unwrap().remove("title").unwrap();
     (format!("{}Target", title.as_str().unwrap().replace(' ', "")), schema)
