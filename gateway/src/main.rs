@@ -3,6 +3,9 @@
 //! `gateway/ARCHITECTURE.md` shows those crates, and explains the reasons for this structure.
 
 mod cli;
+mod features;
+#[cfg(test)]
+mod tests;
 
 use std::process::ExitCode;
 

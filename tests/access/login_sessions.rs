@@ -1,4 +1,4 @@
-//! `/tidegate/v1/sessions`. Unit tests in `admin/login_sessions/limits.rs` cover the lifetimes, with a manual clock.
+//! `/tidegate/v1/sessions`. Unit tests in `api/login_sessions/limits.rs` cover the lifetimes, with a manual clock.
 
 use std::fs;
 

@@ -22,7 +22,6 @@ const FILES: &[(&str, &[u8])] = &[
     ("utf16.js", b"\xff\xfea\0=\0b\0"),
     ("utf16", b"a\0 \0=\0 \0b\0"),
     ("module", b"\0asm\x01\0\0\0"),
-    ("elf.wasm", b"\x7fELF\x02\x01\x01\0"),
     ("xlsx", b"PK\x03\x04\x14\0\0\0xl/workbook.xml"),
     ("zip", b"PK\x03\x04\x14\0\0\0site.toml"),
     ("gzip", b"\x1f\x8b\x08\0"),
@@ -33,7 +32,7 @@ const FILES: &[(&str, &[u8])] = &[
 ];
 
 const CASES: &[(&str, &str)] = &[
-    ("apply yaml", "is YAML, but TOML is needed; choose another file, or rewrite it"),
+    ("apply yaml", "yaml:1: "),
     ("apply page", "is a web page, but TOML is needed; download the raw file"),
     ("apply utf16", "is UTF-16 without a byte order mark, but TOML is needed; save it in UTF-8"),
     ("apply age", "is an encrypted backup, but TOML is needed; `tidegate restore` reads it"),
@@ -45,8 +44,8 @@ const CASES: &[(&str, &str)] = &[
     ("apply site-with-files", "is a native program or library, but a WebAssembly component is needed"),
     ("apply site-with-files", "is a spreadsheet, but CSV or JSON is needed"),
     ("rollout create zip", "is a ZIP archive, but TOML is needed; unpack it first"),
-    ("rule try hot --site yaml", "is YAML, but TOML is needed"),
-    ("rule try hot --site rules --csv xlsx", "is a spreadsheet, but CSV is needed; save the sheet as CSV"),
+    ("rule try hot --site yaml", "yaml:1: "),
+    ("rule try hot --site rules --csv xlsx", "is a spreadsheet, but CSV is needed; export the data as CSV"),
     ("serve --data unused --config json", "is JSON, but TOML is needed"),
     ("serve --data unused --config site", "it belongs in a site file"),
     ("serve --data unused --config rules", "it belongs in a site file"),
@@ -63,23 +62,23 @@ const CASES: &[(&str, &str)] = &[
     ("plugin check empty", "the file is empty"),
     ("plugin compile --output compiled gzip", "is compressed with gzip"),
     ("plugin try module --table limits=xlsx", "is a spreadsheet, but CSV or JSON is needed"),
-    ("plugin test type-filter csv", "is CSV, but JSON is needed"),
-    ("table upload limits yaml", "is YAML, but CSV or JSON is needed"),
+    ("plugin test type-filter csv", "csv, line 1"),
+    ("table upload limits yaml", "'rules:' does not look like a CSV header"),
     ("table upload limits sqlite", "is an SQLite database, but CSV or JSON is needed; export the data as CSV"),
     ("context create page https://example.org/context", "is a web page, but JSON is needed"),
-    ("input create meter --driver modbus --connect tcp://127.0.0.1:1 --map meter=xlsx", "save the sheet as CSV"),
+    ("input create meter --driver modbus --connect tcp://127.0.0.1:1 --map meter=xlsx", "export the data as CSV"),
     ("bridge create up --uri mqtt://127.0.0.1:1 --broker-password-file zip", "is a ZIP archive, but text is needed"),
     ("status --url https://127.0.0.1:1 --ca page", "is a web page, but PEM is needed"),
     ("import csv json", "is JSON, but CSV is needed"),
     ("import csv gzip", "unpack it with gunzip first"),
-    ("import mosquitto yaml", "is YAML, but Mosquitto's configuration is needed"),
+    ("import mosquitto yaml", "the import is incomplete"),
     ("import mosquitto mosquitto.db", "choose mosquitto.conf"),
     ("import mosquitto folder", "it is a directory"),
     ("import modbus csv", "give it to `tidegate input create --map`"),
     ("import modbus config", "has no [[inputs.modbus]]"),
     ("restore tar --data restored", "is a tar archive, but a backup is needed; a backup that was packed again"),
     ("restore unpacked --data restored", "or unpacked/data/tidegate.db, which is only the database"),
-    ("restore site --data restored", "is TOML, but a backup is needed"),
+    ("restore site --data restored", "it is not a file that `tidegate backup` has written"),
     ("check gzip", "is compressed with gzip, but a backup is needed; unpack it with gunzip first"),
     ("check other.db", "is the SQLite database of another program"),
     ("check age --identity zip", "cannot read zip: the file is a ZIP archive"),
@@ -97,6 +96,7 @@ async fn wrong_kind_of_file_is_named() {
         fs::write(gateway.path(name), "").unwrap();
     }
     fs::write(gateway.path("component.js"), component("threshold")).unwrap();
+    fs::write(gateway.path("elf.wasm"), [&b"\x7fELF"[..], &[0; 60]].concat()).unwrap();
     fs::write(gateway.path("tar"), [&b"data/"[..], &[0; 252], b"ustar\0"].concat()).unwrap();
     fs::write(gateway.path("large"), [&b"SQLite format 3"[..], &vec![0; 1 << 20]].concat()).unwrap();
     rusqlite::Connection::open(gateway.path("other.db")).unwrap().execute("CREATE TABLE states (id)", []).unwrap();

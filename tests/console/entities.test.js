@@ -32,6 +32,7 @@ test("NGSI-LD", async (t) => {
     subscriptionName: AWKWARD_TEXT,
     entities: [{ type: "Room" }],
     q: "temperature>20",
+    tidegate: { filters: [{ plugin: "threshold", settings: { value: "/temperature/value", above: 20 } }] },
     notification: { endpoint: { uri: `${endpoint.url}/rooms?key=secret` } },
   });
   await gateway.api("POST", `${NGSI}/entityOperations/create`, [
@@ -93,6 +94,7 @@ test("NGSI-LD", async (t) => {
     assert.equal((await subscription()).status, "paused");
     await page.getByRole("link", { name: AWKWARD_TEXT }).click();
     await see("The last notification failed");
+    await row("threshold").waitFor();
     await checkPage(page, "ngsi-subscription");
     await click("Resume");
     await page.getByRole("button", { name: "Pause" }).waitFor();

@@ -175,15 +175,15 @@ test("a central gateway", async (t) => {
     await see("Several gateways use its key", row("harbour"));
   });
 
-  await t.test("shows what a site says as text, also if it has an older release", async () => {
+  await t.test("shows what a site says as text", async () => {
     const problems = { version: AWKWARD_TEXT, problemCount: 3, problems: [AWKWARD_TEXT] };
-    const west = await connect(gateway, "west", problems);
+    const west = await connect(gateway, "west", { ...problems, details: [{ summary: AWKWARD_TEXT, remedy: "Wait." }] });
     await visit(page, "#/sites");
     await see("and 2 more");
     await checkPage(page, "sites-awkward");
     await follow("west");
     await problem("<img").locator("summary").click();
-    for (const text of ["sends no cause or remedy", "2 more problems", "No roll-out concerns"]) await see(text);
+    for (const text of ["sends the cause only if", "2 more problems", "No roll-out concerns"]) await see(text);
 
     const lines = [AWKWARD_TEXT];
     const failure = { ...attempt, state: "failed", reasons: lines };

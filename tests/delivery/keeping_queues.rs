@@ -245,5 +245,5 @@ async fn an_export_keeps_the_origin_of_each_queue() {
     gateway.put(SITE, &old_export).await.expect(200);
     assert_eq!(queue(&gateway, "old").await["policy"], queue(&gateway, "foreign").await["policy"]);
     let origin = json!({"origin": "tidegate"});
-    gateway.put("/tidegate/v1/tenants/edge/backlog", &origin).await.expect_error(422, "is only for a topic");
+    gateway.put("/tidegate/v1/tenants/edge/backlog", &origin).await.expect_error(422, "is only for a queue");
 }

@@ -51,7 +51,7 @@ async fn forgotten_consumer_fills_its_topic_until_unsubscribed() {
     gateway.consumer_with_token(&token).await.unwrap().close().await;
     let (_, error) = fill_topic(&gateway, &device, "PERSISTENT").await;
     for part in [
-        "topic 'Sub1' would be exceeded",
+        "queue 'Sub1' would be exceeded",
         "of 65536 bytes are used",
         " s for consumer 'subA'; start that consumer, remove it (tidegate consumer delete --queue \
          Sub1 subA; for an output, tidegate output delete subA), or raise the quota",
@@ -90,7 +90,7 @@ async fn request_larger_than_the_quota_is_reported_and_its_alarm_stays() {
         let error = gateway
             .post(EVENTS, &large_event(&device, 1))
             .await
-            .expect_error(500, "topic 'Sub1' would be exceeded (the request needs ");
+            .expect_error(500, "queue 'Sub1' would be exceeded (the request needs ");
         assert!(error.contains(" bytes of a quota of 500): raise the quota (PUT "), "{policy}: {error}");
     }
     eventually("the alarm", async || (quota_alarms(&gateway).await.len() == 1).then_some(())).await;
@@ -180,7 +180,7 @@ async fn full_topic_raises_one_alarm_until_space_is_freed() {
         })
         .await;
     }
-    for line in ["a full topic is refusing messages", "a full topic has free space again"] {
+    for line in ["a full queue is refusing messages", "a full queue has free space again"] {
         let occurrences = gateway
             .stderr()
             .lines()

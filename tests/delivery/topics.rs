@@ -89,7 +89,7 @@ async fn invalid_setting_error_names_the_field() {
         gateway
             .put(&volatile, &json!({setting: 1}))
             .await
-            .expect_error(422, &format!("{setting}: is only for persistent topics"));
+            .expect_error(422, &format!("{setting}: is only for persistent queues"));
     }
     gateway.put(&volatile, &json!({"onFull": null})).await.expect(200);
     let quota = json!({"quotaBytes": 1});

@@ -194,7 +194,7 @@ async fn full_topic_does_not_block_100_000_rows_for_a_live_consumer() {
     assert_eq!(metric_value(&gateway, r#"tidegate_messages_dropped_total{reason="full"}"#).await, missed);
     assert_eq!(rejected_count(&gateway, "topic_full").await, missed);
     let (is_healthy, printed) = run_status(&gateway);
-    assert!(!is_healthy && printed.contains("payload '211,99999': the backlog quota of topic 'full'"), "{printed}");
+    assert!(!is_healthy && printed.contains("payload '211,99999': the backlog quota of queue 'full'"), "{printed}");
     eventually("the full topic has its alarm", async || {
         gateway.get("/alarm/alarms").await.expect(200).text().contains("tidegate_BacklogQuota_full").then_some(())
     })

@@ -43,7 +43,7 @@ async fn consumer_over_the_limit_gets_503() {
          websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
     );
     let response = raw_request(gateway.addr, handshake.as_bytes()).await;
-    let message = "the tenant has 2 topics with consumers, which is the maximum (limits.topics_per_tenant)";
+    let message = "the tenant has 2 queues with consumers, which is the maximum (limits.topics_per_tenant)";
     assert!(response.starts_with("HTTP/1.1 503 ") && response.contains(message), "{response}");
     assert!(!response.to_ascii_lowercase().contains("retry-after"), "retrying would not help: {response}");
 

@@ -202,7 +202,7 @@ async fn status_shows_listeners_and_free_space() {
         format!("accepting requests: http {}, mqtt {}; version", gateway.addr, gateway.listener_addr("mqtt"));
     assert!(is_healthy && output.contains(&listeners), "{listeners}: {output}");
     assert!(
-        output.contains("0 topics, 0 consumers, 0 messages pending") && output.contains(" of 2.0 GiB, the disk has "),
+        output.contains("0 queues, 0 consumers, 0 messages pending") && output.contains(" of 2.0 GiB, the disk has "),
         "{output}"
     );
     let (_, json, _) = gateway.run(&["status", "--json"], "");

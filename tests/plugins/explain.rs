@@ -168,7 +168,7 @@ async fn explain_command_prints_each_step() {
         ("outcome: forwarded", ""),
         ("body: {", "}"),
         ("frame: /edge/measurements/", " bytes"),
-        ("topic Sub1: not stored: the topic has no consumer", ""),
+        ("queue Sub1: not stored: the queue has no consumer", ""),
     ]) {
         assert!(line.starts_with(start) && line.ends_with(end), "{line}");
     }
@@ -176,7 +176,7 @@ async fn explain_command_prints_each_step() {
     let (_, out, _) = run(&json!({"body": measurement(&device, "t", 19)}));
     assert!(out.contains("filter hot 1: drop (") && out.ends_with("outcome: dropped\n"), "{out}");
     let (succeeded, out, _) = gateway.run(&["explain"], &measurement(&device, "u", 21).to_string());
-    assert!(succeeded && out.starts_with(&format!("subscription {id} to the topic Sub1:\nmessage: ")), "{out}");
+    assert!(succeeded && out.starts_with(&format!("subscription {id} to the queue Sub1:\nmessage: ")), "{out}");
     assert!(
         out.contains("filter type-filter: drop (") && out.contains(", because it requires the type 't'\n"),
         "{out}"

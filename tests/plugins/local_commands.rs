@@ -83,7 +83,7 @@ fn errors_are_reported_with_their_cause() {
             "type-filter",
             "for '--settings <JSON>': key must be a string at line 2 column 2",
         ),
-        (&["try", "mine.wasm", "--world", "transform"], "type-filter", "the component is for the world 'filter'"),
+        (&["try", "mine.wasm", "--world", "transform"], "type-filter", "the component is of the kind 'filter'"),
         (&["try", "input"], "type-filter", "The plugin cannot be used: it is not a WebAssembly component"),
         (&["try", "none.wasm"], "type-filter", "cannot read none.wasm"),
         (&["try", "none", "--world", "filter"], "type-filter", "there is no file 'none', and no plugin of that name"),
@@ -157,11 +157,17 @@ fn script_is_tried_from_its_source_file() {
     let (succeeded, out, error) = script(
         "export default function filter(message, settings) {\n  console.log('hot?');\n  return message.body.t > \
          settings.limit;\n}\n",
-        "{\"t\":20.5}\n{\"t\":19.5}\n",
+        "{\"body\":{\"t\":20.5}}\n{\"body\":{\"t\":19.5}}\n",
     );
     assert!(succeeded, "{error}");
     assert_eq!(json_lines(&out).iter().map(|line| &line["verdict"]).collect::<Vec<_>>(), ["pass", "drop"]);
     assert_eq!(json_lines(&out)[0]["log"], json!([{"level": "info", "text": "hot?"}]));
+    // Plain values become a reading, whatever words the script has.
+    for comment in ["", "// nobody\n"] {
+        let text = format!("{comment}export default (message, settings) => message.values.t > settings.limit;");
+        let (succeeded, out, error) = script(&text, "{\"t\":20.5}\n{\"t\":19.5}\n");
+        assert!(succeeded && error == "1 drop, 0 fault, 1 pass\n", "{text}: {out}{error}");
+    }
     let (succeeded, out, _) = script("(message) => message.body.t.u.v > 1", "{\"t\":{}}\n");
     assert!(!succeeded && json_lines(&out)[0]["fault"]["kind"] == "refused", "{out}");
     let (succeeded, out, error) = script("(message) => {\n  return (;\n}", "{}\n");

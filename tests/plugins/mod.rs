@@ -16,7 +16,7 @@ mod local_commands;
 mod memory_budget;
 mod new_project;
 mod precompiled;
-mod processors;
+pub(crate) mod processors;
 mod quarantine;
 pub(crate) mod registry;
 mod rollout;

@@ -190,7 +190,7 @@ async fn invalid_upload_is_rejected_with_a_reason() {
         ("1st", wasm.clone(), "name: "),
         ("", wasm.clone(), "name: must name the plugin"),
         ("type-filter", wasm.clone(), "is built in"),
-        ("mine&world=transform", wasm.clone(), "world: is 'transform', but the component is for the world 'filter'"),
+        ("mine&world=transform", wasm.clone(), "world: is 'transform', but the component is of the kind 'filter'"),
         (
             "mine&world=x",
             wasm.clone(),

@@ -95,7 +95,8 @@ async fn gateway_plugins_are_tried_from_the_cli() {
     let kind = "\u{1b}[2J\u{9b}\u{202e}";
     std::fs::write(gateway.path("copy.wasm"), component("fragments-to-copy")).unwrap();
     for plugin in ["fragments-to-copy", "copy.wasm"] {
-        let (_, out, error) = run(&[plugin, "--settings", r#"["a"]"#], &json!({"a": kind, "b": 1}).to_string());
+        let (_, out, error) =
+            run(&[plugin, "--settings", r#"["a"]"#], &json!({"body": {"a": kind, "b": 1}}).to_string());
         assert!(!out.contains(['\u{1b}', '\u{9b}', '\u{202e}']), "{out:?}");
         assert!(lines(&out)[0].to_string().contains(&json!(kind).to_string()), "{out}{error}");
     }

@@ -1,12 +1,12 @@
-//! The rules of the source layout that the compiler does not enforce: which crates may depend on which, the
-//! layers inside two of them, and that modules have no import cycles.
+//! The rules of the source layout that the compiler does not enforce: which crates may depend on which, who may name a
+//! feature, the layers inside two crates, and that modules have no import cycles.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The folders of `gateway/crates`, from the lowest layer up. See `gateway/ARCHITECTURE.md`.
-const CRATES: [&str; 22] = [
+const CRATES: [&str; 27] = [
     "base",
     "ca",
     "store",
@@ -21,6 +21,12 @@ const CRATES: [&str; 22] = [
     "input",
     "rules",
     "audit",
+    "feature",
+    "maintenance",
+    "monitoring",
+    "api",
+    "site-file",
+    "assets",
     "homeassistant",
     "fleet",
     "cumulocity",
@@ -28,11 +34,17 @@ const CRATES: [&str; 22] = [
     "ngsi",
     "influxql",
     "influx",
-    "admin",
 ];
-/// Each protocol family must work without the others, and the crates below them without any. A family contributes a
-/// source or a destination through a trait.
-const PROTOCOL_FAMILIES: [&str; 4] = ["cumulocity", "dsh", "ngsi", "influx"];
+/// The features that other features and all commands may build on.
+const SHARED_FEATURES: [&str; 4] = ["maintenance", "monitoring", "api", "site-file"];
+/// The commands of each of the other features, as modules of `gateway/src/cli`.
+const OWN_COMMANDS: [(&str, &[&str]); 5] = [
+    ("assets", &["site_file::schema"]),
+    ("dsh", &["api_client_commands", "messaging"]),
+    ("fleet", &["fleet", "rollout"]),
+    ("influx", &["import::influx"]),
+    ("ngsi", &["context_commands"]),
+];
 
 /// The text of each module of a crate, by its path.
 type Modules = BTreeMap<Vec<String>, String>;
@@ -138,7 +150,7 @@ fn each_crate_uses_only_earlier_crates() {
     let entries = fs::read_dir(gateway().join("crates")).unwrap();
     let folders: BTreeSet<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
     assert_eq!(folders, CRATES.map(str::to_owned).into(), "add a new crate to CRATES");
-    assert!(dependencies("admin").len() > 10);
+    assert!(dependencies("api").len() > 5);
     for (position, name) in CRATES.iter().enumerate() {
         for used in dependencies(name) {
             assert!(CRATES[..position].contains(&&*used), "{name} uses {used}, which comes later");
@@ -146,11 +158,52 @@ fn each_crate_uses_only_earlier_crates() {
     }
 }
 
+/// The crates that the list in `gateway/src/features.rs` names.
+fn features() -> Vec<&'static str> {
+    let list = fs::read_to_string(gateway().join("src/features.rs")).unwrap();
+    let features: Vec<_> =
+        CRATES.into_iter().filter(|name| list.contains(&format!("&{}::", rust_name(name)))).collect();
+    assert!(features.len() > SHARED_FEATURES.len());
+    features
+}
+
+fn rust_name(name: &str) -> String {
+    format!("tidegate_{}", name.replace('-', "_"))
+}
+
 #[test]
-fn only_admin_uses_a_protocol_family() {
-    for name in CRATES.into_iter().filter(|name| *name != "admin") {
-        for used in dependencies(name) {
-            assert!(!PROTOCOL_FAMILIES.contains(&&*used), "{name} uses {used}");
+fn only_features_build_on_features() {
+    let features = features();
+    for name in CRATES {
+        for used in dependencies(name).iter().filter(|used| features.contains(&used.as_str())) {
+            assert!(features.contains(&name) && SHARED_FEATURES.contains(&used.as_str()), "{name} uses {used}");
+        }
+    }
+}
+
+#[test]
+fn only_the_list_and_its_own_commands_name_a_feature() {
+    let modules = modules_of("tidegate");
+    for feature in features().into_iter().filter(|feature| !SHARED_FEATURES.contains(feature)) {
+        let commands = OWN_COMMANDS.iter().filter(|(name, _)| *name == feature).flat_map(|(_, commands)| *commands);
+        let allowed: Vec<_> =
+            commands.map(|command| format!("cli::{command}::")).chain(["features::".to_owned()]).collect();
+        for (module, text) in &modules {
+            let path = module.join("::") + "::";
+            let is_named = strip_to_code(text).contains(&format!("{}::", rust_name(feature)));
+            assert!(!is_named || allowed.iter().any(|allowed| path.starts_with(allowed)), "{path} names {feature}");
+        }
+    }
+}
+
+#[test]
+fn engine_and_base_know_no_feature() {
+    for name in ["base", "engine"] {
+        for (module, text) in modules_of(name) {
+            let code = strip_to_code(&text).to_lowercase().replace(['_', ' '], "");
+            for word in ["kafka", "homeassistant", "ngsi-ld", "\"stream:", "\"streams"] {
+                assert!(!code.contains(word), "{name}::{} has {word}", module.join("::"));
+            }
         }
     }
 }

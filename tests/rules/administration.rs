@@ -24,6 +24,21 @@ until = "t < 27"
 then = [{ set = "fan/POWER", to = true }]
 else = [{ set = "fan/POWER", to = false }]
 "#;
+const VENTILATE_EXPORTED: &str = r#"[rules.ventilate]
+when = "t > 30"
+until = "t < 27"
+
+[rules.ventilate.values]
+t = "fan/temperature"
+
+[[rules.ventilate.then]]
+set = "fan/POWER"
+to = true
+
+[[rules.ventilate.else]]
+set = "fan/POWER"
+to = false
+"#;
 
 fn hot() -> Value {
     json!({"values": {"t": "inside/temperature"}, "when": "t > 30", "then": [{"alarm": "Too hot"}]})
@@ -171,11 +186,11 @@ async fn site_file_brings_commands_and_their_rule_together() {
     assert_eq!(fan.message().await.payload, b"ON");
     assert_contains(
         &run(&gateway, &["rule", "show", "ventilate"]).unwrap(),
-        &[VENTILATE, "t=31", "set fan/POWER true ("],
+        &[VENTILATE_EXPORTED, "t=31", "set fan/POWER true ("],
     );
 
     let export = run(&gateway, &["export"]).unwrap();
-    assert_contains(&export, &["[site]\ntimeZone = \"Europe/Berlin\"\n", VENTILATE]);
+    assert_contains(&export, &["[site]\ntimeZone = \"Europe/Berlin\"\n", VENTILATE_EXPORTED]);
     assert_eq!(apply(&gateway, &export, &["--prune"]).unwrap(), "no changes, 3 unchanged\n");
 
     // A file that was applied once can be applied again, although its rule has lost its target.
@@ -218,9 +233,16 @@ async fn commands_manage_one_rule_among_many() {
 async fn rule_follows_the_plugin_of_its_site_file() {
     let gateway = Gateway::start().await;
     let rule = r#"[rules.count]
-plugin = { plugin = "count", settings = { step = 2 } }
 every = "1h"
-actions = { say = { publish = "count" } }
+
+[rules.count.plugin]
+plugin = "count"
+
+[rules.count.plugin.settings]
+step = 2
+
+[rules.count.actions.say]
+publish = "count"
 "#;
     let site = format!("[plugins.count]\nfile = \"count.js\"\n\n{rule}");
     for (start, change, expected) in [(0, "create rule count", "\"4\""), (10, "update rule count: plugin", "\"14\"")] {

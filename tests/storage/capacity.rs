@@ -226,7 +226,7 @@ async fn largest_backlog_is_full_before_the_store_is() {
     let refusal = loop {
         let response = queue_message(&gateway, &large).await;
         if response.status != 201 {
-            break response.expect_error(500, "topic 'Large'");
+            break response.expect_error(500, "queue 'Large'");
         }
         queued += 1;
     };

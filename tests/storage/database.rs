@@ -612,7 +612,7 @@ async fn check_finds_inconsistent_rows() {
     let (is_intact, printed, stderr) = run_check(&gateway, &["--data", &data]).await;
     assert!(!is_intact && stderr.contains("failed the integrity check; restore a backup"), "{stderr}");
     for found in [
-        "a consumer without its topic: ofSub1 (row ",
+        "a consumer without its queue: ofSub1 (row ",
         "a consumer without its cursor: ofSub2 (row ",
         "a cursor without its consumer: row 1001\n",
         "a cursor without its consumer: and 11 more\n",

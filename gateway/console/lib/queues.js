@@ -155,8 +155,9 @@ function passedCount(use) {
  * effective `onFault`.
  * @param {any} selector
  * @param {AbortSignal} signal
+ * @param {{hasWorkbench?: boolean}} [options]
  */
-export async function pluginCards(selector, signal) {
+export async function pluginCards(selector, signal, { hasWorkbench = true } = {}) {
   const { url, workbench } = describeSelector(selector);
   /** @type {ReturnType<typeof heldCard>} */
   const held = heldCard(url, signal, () => plugins.refresh());
@@ -184,7 +185,7 @@ export async function pluginCards(selector, signal) {
     empty: () => muted("None. Every selected message is forwarded as it is."),
   });
   await keepLoaded(plugins, signal);
-  const actions = linkButton("Open in the workbench", workbench, { icon: "code", small: true });
+  const actions = hasWorkbench && linkButton("Open in the workbench", workbench, { icon: "code", small: true });
   const usage = card({ title: "Filters and transforms", actions }, plugins.element, period);
   return { held: held.element, usage, onFault };
 }

@@ -7,14 +7,15 @@ import { badge } from "./ui.js";
 
 /** @import { Tone } from "./ui.js" */
 /**
- * @typedef {object} Report A site of an older release sends neither `details` nor `revisions`.
+ * @typedef {object} Report
  * @property {string} version
  * @property {string} [setupHash]
  * @property {number} problemCount
  * @property {string[]} problems
  * @property {number} [diskPercent]
  * @property {number} backlogMessages
- * @property {{summary: string, cause?: string, remedy: string}[]} [details] Absent in the list of sites.
+ * @property {{summary: string, cause?: string, remedy: string}[]} [details] Absent in the list of sites, and
+ *   if there is no problem.
  * @property {{localEdits?: string[], leftovers?: string[], warnings?: string[]}} [revisions]
  */
 /** @typedef {{running?: number, wanted?: number, state: string, reasons: string[]}} Revision */

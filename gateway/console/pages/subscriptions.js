@@ -47,7 +47,8 @@ async function renderList({ root, query, signal }) {
   function nameCell(queue) {
     const first = byQueue.get(topicPath(queue))?.[0];
     return row(
-      h("a", { href: first ? path`#/subscriptions/${first.id}` : `#${topicPath(queue)}` }, queue.name),
+      h("a", { href: first ? path`#/subscriptions/${first.id}` : `#${topicPath(queue)}` },
+        queue.subscription ?? queue.name),
       queue.persistence !== "persistent" && badge("In memory"),
       queue.figures?.heldMessages > 0 && badge(`${number(queue.figures.heldMessages)} held`, "warning"),
       lostBadge(lossesOf(losses, queue.name)),

@@ -2,19 +2,19 @@
 
 use std::collections::HashMap;
 
-use anyhow::{bail, ensure};
+use anyhow::{Context as _, ensure};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand, value_parser};
-use hyper::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tidegate_admin::api::devices::Device;
+use tidegate_api::devices::Device;
 use tidegate_core::fields::parse_id;
 use tidegate_core::paging::MAX_PAGE_SIZE;
 
-use super::client::{ClientArgs, GatewayClient, decode, decode_all, has_status};
+use super::client::{ClientArgs, GatewayClient, decode, decode_all, if_found};
 use super::device::lookup::{expand_number, fetch_by_ids, fetch_object_id};
-use super::problem_alarms::{self, ProblemAlarmsSetting};
+use super::problem_alarms;
+use super::problem_alarms::ProblemAlarmsSetting;
 use super::terminal::{eprint, labelled_lines, optional_cell, print, print_response, print_result, table};
 
 const ALARMS_PATH: &str = "/alarm/alarms";
@@ -228,12 +228,8 @@ async fn alarm_table(client: &GatewayClient, alarms: &[AlarmResponse]) -> anyhow
 }
 
 async fn fetch(client: &GatewayClient, id: u64) -> anyhow::Result<Value> {
-    match client.get_unlimited(&alarm_path(id)).await {
-        Err(error) if has_status(&error, StatusCode::NOT_FOUND) => {
-            bail!("there is no alarm {id}; `tidegate alarm list --all` lists them")
-        }
-        response => response,
-    }
+    let alarm = if_found(client.get_unlimited(&alarm_path(id)).await)?;
+    alarm.with_context(|| format!("there is no alarm {id}; `tidegate alarm list --all` lists them"))
 }
 
 async fn show(client: &GatewayClient, id: u64, json: bool) -> anyhow::Result<()> {

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
-use hyper::StatusCode;
 use serde_json::json;
 use tidegate_dsh::access::api_client_handlers::{
     API_CLIENTS_PATH, ApiClientBody, ApiClientList, ApiClientSettings, ApiKey,
@@ -13,7 +12,7 @@ use tidegate_dsh::access::{AclAction, AclEntry};
 use tidegate_dsh::streams::handlers::STREAMS_PATH;
 use tidegate_server::http::request::encode_path_segment;
 
-use super::client::{ClientArgs, GatewayClient, decode};
+use super::client::{ClientArgs, GatewayClient, decode, if_found};
 use super::terminal::{eprint, labelled_lines, print, print_response, print_table, table};
 
 const COLUMNS: [&str; 4] = ["ID", "KEY", "PUBLISH", "SUBSCRIBE"];
@@ -167,11 +166,7 @@ async fn set_permissions(client: &GatewayClient, id: &str, topics: &PermissionAr
 }
 
 async fn exists(client: &GatewayClient, path: &str) -> anyhow::Result<bool> {
-    match client.get(path).await {
-        Ok(_) => Ok(true),
-        Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(false),
-        Err(error) => Err(error.into()),
-    }
+    Ok(if_found(client.get(path).await)?.is_some())
 }
 
 /// Generates a new API key. Only the key goes to standard output, so that scripts can capture it.

@@ -1,7 +1,8 @@
 //! `tidegate backup`: copies the database, or all that a new machine needs.
 
 use std::fs::File;
-use std::io::{self, BufWriter, IsTerminal as _, Write};
+use std::io;
+use std::io::{BufWriter, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
@@ -9,10 +10,10 @@ use bytes::Bytes;
 use clap::Args;
 use hyper::{Method, StatusCode};
 use tempfile::NamedTempFile;
-use tidegate_admin::api::storage::backup::{BACKUP_PATH, COMPLETE_BACKUP_PATH};
-use tidegate_admin::site_file::source::find_references;
+use tidegate_api::storage::backup::{BACKUP_PATH, COMPLETE_BACKUP_PATH};
 use tidegate_backup::{Contents, Recipient};
 use tidegate_base::process::temp_paths::RemoveOnSignal;
+use tidegate_site_file::source::find_references;
 use tidegate_store::{BackupScope, FILE_NAME, Installation};
 
 use super::interruption::clean_up_on_signal;

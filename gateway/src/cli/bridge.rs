@@ -4,16 +4,16 @@ use std::path::PathBuf;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use hyper::StatusCode;
 use serde_json::{Value, json};
-use tidegate_admin::api::mqtt::bridges::{BRIDGES_PATH, Bridge, BridgeList};
-use tidegate_server::http::request::encode_path_segment;
+use tidegate_api::mqtt::bridges::{BRIDGES_PATH, Bridge, BridgeList};
 
-use super::client::{ClientArgs, GatewayClient, has_status};
+use super::client::{ClientArgs, GatewayClient};
 use super::field_assignments::FieldAssignments;
-use super::save_mode::SaveMode;
+use super::item::{ItemKind, SaveMode};
 use super::secrets::read_secret;
 use super::terminal::{cell, escape_line, print, print_table, table};
+
+const BRIDGES: ItemKind = ItemKind { noun: "bridge", path: BRIDGES_PATH };
 
 /// `tidegate bridge`
 #[derive(Args, Debug)]
@@ -90,8 +90,7 @@ struct BridgeOptions {
 }
 
 impl BridgeOptions {
-    /// Changes the fields for which an option is given. `bridge` is plain JSON, so that it keeps the fields that only a
-    /// newer gateway knows.
+    /// Changes the fields for which an option is given.
     fn apply(&self, bridge: &mut Value) -> anyhow::Result<()> {
         let password =
             read_secret(self.broker_password_file.as_deref(), "TIDEGATE_BROKER_PASSWORD", self.broker_user.is_some())?;
@@ -121,38 +120,24 @@ pub(crate) async fn run(BridgeArgs { gateway, json, command }: BridgeArgs) -> an
     let client = gateway.client()?;
     match command {
         BridgeCommand::List => {
-            let response = client.get_unlimited(BRIDGES_PATH).await?;
-            print_table(json, response, bridge_table, "there are no bridges; add one with `tidegate bridge create`")
+            print_table(json, client.get_unlimited(BRIDGES_PATH).await?, bridge_table, &BRIDGES.empty_notice())
         }
         BridgeCommand::Show(BridgeName { name }) => {
-            let bridge = client.get(&bridge_path(&name)).await?;
+            let bridge = client.get(&BRIDGES.item_path(&name)).await?;
             if json { print(&[bridge]) } else { print(&bridge_lines(&bridge)) }
         }
         BridgeCommand::Create(args) => save(&client, &args, SaveMode::Create, json).await,
         BridgeCommand::Update(args) => save(&client, &args, SaveMode::Update, json).await,
-        BridgeCommand::Delete(BridgeName { name }) => {
-            client.delete(&bridge_path(&name)).await?;
-            if json { Ok(()) } else { print(&[format!("deleted the bridge {name}")]) }
-        }
+        BridgeCommand::Delete(BridgeName { name }) => BRIDGES.delete(&client, &name, json).await,
     }
 }
 
 async fn save(client: &GatewayClient, args: &BridgeDefinitionArgs, mode: SaveMode, json: bool) -> anyhow::Result<()> {
     let name = &args.bridge.name;
-    let current = match client.get_unlimited(&bridge_path(name)).await {
-        Err(error) if has_status(&error, StatusCode::NOT_FOUND) => None,
-        current => Some(current?),
-    };
-    mode.check("bridge", name, current.is_some())?;
-    let verb = if current.is_some() { "updated" } else { "created" };
-    let mut fields = current.unwrap_or_else(|| json!({}));
+    let mut fields = BRIDGES.current_fields(client, mode, name).await?;
     args.options.apply(&mut fields)?;
-    let stored = client.put(&bridge_path(name), &fields).await?;
-    if json { print(&[stored]) } else { print(&[format!("{verb} the bridge {name}")]) }
-}
-
-fn bridge_path(name: &str) -> String {
-    format!("{BRIDGES_PATH}/{}", encode_path_segment(name))
+    let stored = BRIDGES.put(client, name, &fields).await?;
+    BRIDGES.print_change(mode.past_tense(), name, &stored, json)
 }
 
 fn bridge_table(list: &BridgeList) -> Vec<String> {

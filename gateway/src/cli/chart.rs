@@ -1,16 +1,16 @@
 //! `tidegate chart`: the charts on the console's first page.
 
-use anyhow::Context as _;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use serde::Deserialize as _;
 use serde_json::Value;
-use tidegate_admin::api::devices::{CHARTS_PATH, ChartFields, ChartList, PinnedChart};
-use tidegate_server::http::request::encode_path_segment;
+use tidegate_api::devices::{CHARTS_PATH, ChartFields, ChartList, PinnedChart};
 
 use super::client::{ClientArgs, GatewayClient, decode};
-use super::save_mode::SaveMode;
+use super::item::{ItemKind, SaveMode};
 use super::terminal::{labelled_lines, optional_cell, print_response, print_table, table};
+
+const CHARTS: ItemKind = ItemKind { noun: "chart", path: CHARTS_PATH };
 
 /// `tidegate chart`
 #[derive(Args, Debug)]
@@ -75,12 +75,6 @@ struct PinChartArgs {
     marks: bool,
 }
 
-impl ChartName {
-    fn path(&self) -> String {
-        format!("{CHARTS_PATH}/{}", encode_path_segment(&self.name))
-    }
-}
-
 /// Runs `tidegate chart`.
 ///
 /// # Errors
@@ -90,13 +84,12 @@ pub(crate) async fn run(args: ChartArgs) -> anyhow::Result<()> {
     match args.command {
         ChartCommand::List => {}
         ChartCommand::Show(ChartName { name }) => {
-            let chart = fetch(&client, &name).await?;
-            let chart = chart.with_context(|| format!("there is no chart {name}; `tidegate chart list` lists them"))?;
+            let chart = fetch(&client, &name).await?.ok_or_else(|| CHARTS.not_found(&name))?;
             return print_response(args.json, &chart, chart_lines);
         }
         ChartCommand::Create(args) => save(&client, *args, SaveMode::Create).await?,
         ChartCommand::Update(args) => save(&client, *args, SaveMode::Update).await?,
-        ChartCommand::Delete(chart) => client.delete(&chart.path()).await?,
+        ChartCommand::Delete(chart) => client.delete(&CHARTS.item_path(&chart.name)).await?,
     }
     let response = client.get(CHARTS_PATH).await?;
     let to_table = |list: &ChartList| table(&["NAME", "RANGE", "VALUES"], 3, list.charts.iter().map(row));
@@ -110,12 +103,12 @@ async fn fetch(client: &GatewayClient, name: &str) -> anyhow::Result<Option<Valu
 
 async fn save(client: &GatewayClient, args: PinChartArgs, mode: SaveMode) -> anyhow::Result<()> {
     let current = fetch(client, &args.chart.name).await?;
-    mode.check("chart", &args.chart.name, current.is_some())?;
+    CHARTS.check(mode, &args.chart.name, current.is_some())?;
     let fields = match current {
         Some(chart) => fields_of(&decode(&chart)?),
         None => ChartFields::default(),
     };
-    client.put(&args.chart.path(), &args.apply(fields)).await?;
+    client.put(&CHARTS.item_path(&args.chart.name), &args.apply(fields)).await?;
     Ok(())
 }
 

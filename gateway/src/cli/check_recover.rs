@@ -99,7 +99,7 @@ async fn unpack_archive(file: &Path, identity: Option<&Path>) -> anyhow::Result<
         return Ok(None);
     }
     clean_up_on_signal("interrupted; the backup was not checked")?;
-    let options = RestoreOptions { data_dir: &std::env::temp_dir(), config_dir: None, identity };
+    let options = RestoreOptions { data_dir: &std::env::temp_dir(), config_dir: None, identity, settings: &[] };
     StagedRestore::stage(File::open(file)?, &options).await.map(Some)
 }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use clap::Args;
 use futures_util::StreamExt as _;
 use hyper::Method;
-use tidegate_admin::api::storage::compaction::COMPACT_PATH;
+use tidegate_api::storage::compaction::COMPACT_PATH;
 use tidegate_base::clock::Clock;
 use tidegate_core::history::lock::History;
 use tidegate_core::history::sealing::compaction::{CompactionProgress, Compactions};

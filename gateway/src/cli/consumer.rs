@@ -6,10 +6,9 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::Value;
-use tidegate_admin::api::topics::{Persistence, TOPICS_PATH, Topic, TopicConsumer, TopicWithConsumers};
-use tidegate_admin::monitoring::status::UNFED_QUEUE;
+use tidegate_api::topics::{Persistence, TOPICS_PATH, Topic, TopicConsumer, TopicWithConsumers};
 use tidegate_base::text::pluralize;
-use tidegate_engine::backlog::TopicKey;
+use tidegate_monitoring::status::UNFED_QUEUE;
 use tidegate_server::http::request::encode_path_segment;
 
 use super::client::{GatewayClient, decode, decode_all};
@@ -168,7 +167,7 @@ async fn find(
             found.push((queue, consumer.clone()));
         }
     }
-    let queues: Vec<_> = found.iter().map(|(queue, _)| queue.name.as_str()).collect();
+    let queues: Vec<_> = found.iter().map(|(queue, _)| queue.display_name()).collect();
     ensure!(queues.len() <= 1, "several queues have a consumer {name}: add --queue with one of {}", queues.join(", "));
     found.pop().with_context(|| {
         format!("found no consumer {name} of a {persistence} queue; `tidegate consumer list` lists them")
@@ -180,13 +179,10 @@ async fn delete(client: &GatewayClient, args: &ConsumerArgs, consumer: &Consumer
     let persistence = Persistence::from_flag(consumer.non_persistent);
     let name = &consumer.name;
     let tenant = args.scope.tenant.as_deref().unwrap_or(args.scope.gateway.tenant());
-    let key = TopicKey { tenant: tenant.into(), name: queue.as_str().into(), non_persistent: consumer.non_persistent };
     // Unsubscribing an output would also delete its settings and dead letters.
     let current: TopicWithConsumers =
         decode(&client.get_unlimited(&args.scope.queue_path(&persistence, queue)).await?)?;
-    // The consumer of an NGSI-LD subscription pushes too. The gateway refuses to delete it, and says what to do.
-    let is_output =
-        !key.is_subscription_owned() && current.consumers.iter().any(|found| found.name == *name && found.push);
+    let is_output = current.consumers.iter().any(|found| found.name == *name && found.push);
     ensure!(!is_output, "{name} is an output; to delete it with its dead letters, run `tidegate output delete {name}`");
     let path = format!(
         "/service/messaging-management/tenants/{}/namespaces/relnotif/topics/{}/types/{persistence}/subscribers/{}",
@@ -202,7 +198,7 @@ async fn delete(client: &GatewayClient, args: &ConsumerArgs, consumer: &Consumer
 async fn fetch_consumed_queues(client: &GatewayClient, args: &ConsumerArgs) -> anyhow::Result<Vec<Value>> {
     let mut queues: Vec<Topic> = decode_all(&args.scope.fetch_queues(client).await?)?;
     if let Some(name) = &args.queue {
-        queues.retain(|queue| queue.name == *name);
+        queues.retain(|queue| queue.is_named(name));
         ensure!(!queues.is_empty(), "there is no queue '{name}'");
     }
     let mut responses = Vec::new();
@@ -219,7 +215,7 @@ fn consumer_table(queues: &[TopicWithConsumers]) -> Vec<String> {
 
 fn cells(queue: &Topic, consumer: &TopicConsumer) -> Vec<String> {
     vec![
-        queue.name.clone(),
+        queue.display_name().to_owned(),
         queue.persistence.to_string(),
         consumer.name.clone(),
         state_cell(consumer),
@@ -236,7 +232,7 @@ fn cells(queue: &Topic, consumer: &TopicConsumer) -> Vec<String> {
 fn state_cell(consumer: &TopicConsumer) -> String {
     let mut states = Vec::new();
     if consumer.push {
-        states.push("push".to_owned());
+        states.push("output".to_owned());
     }
     if consumer.parked {
         states.push("parked".to_owned());

@@ -3,14 +3,14 @@
 use anyhow::ensure;
 use bytes::Bytes;
 use clap::{Args, Subcommand, value_parser};
-use hyper::{Method, StatusCode};
+use hyper::Method;
 use serde_json::{Value, json};
-use tidegate_admin::api::dead_letters::{DeadLetter, DeletedDeadLetters};
-use tidegate_admin::api::outputs::bodies::OutputAttempt;
+use tidegate_api::dead_letters::{DeadLetter, DeletedDeadLetters};
+use tidegate_api::outputs::bodies::OutputAttempt;
 use tidegate_base::telemetry::escape_controls;
 use tidegate_core::paging::MAX_PAGE_SIZE;
 
-use super::client::{self, GatewayClient, decode, decode_all};
+use super::client::{GatewayClient, decode, decode_all, if_found};
 use super::terminal::payload_display::message_lines;
 use super::terminal::{eprint, print, print_response, print_result};
 
@@ -87,15 +87,12 @@ async fn retry(client: &GatewayClient, path: &str, message_ids: &[u64], json: bo
     let mut results = Vec::new();
     let mut delivered = 0;
     for (number, id) in (1..).zip(&ids) {
-        let mut result: Value =
-            match client.send_unlimited(Method::POST, &format!("{path}/{id}/retry"), Bytes::new()).await {
-                // A full list may have dropped the dead letter since it was listed.
-                Err(error) if error.downcast_ref().and_then(client::Error::status) == Some(StatusCode::NOT_FOUND) => {
-                    let error = Some("there is no such dead letter".to_owned());
-                    json!(OutputAttempt { delivered: false, error, temporary: false })
-                }
-                result => result?,
-            };
+        let response = client.send_unlimited::<Value>(Method::POST, &format!("{path}/{id}/retry"), Bytes::new()).await;
+        // A full list may have dropped the dead letter since it was listed.
+        let mut result = if_found(response)?.unwrap_or_else(|| {
+            let error = Some("there is no such dead letter".to_owned());
+            json!(OutputAttempt { delivered: false, error, temporary: false })
+        });
         let attempt: OutputAttempt = decode(&result)?;
         delivered += usize::from(attempt.delivered);
         if !json {

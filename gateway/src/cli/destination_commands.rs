@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use tidegate_admin::api::destinations::{DESTINATIONS_PATH, DestinationList};
+use tidegate_api::destinations::{DESTINATIONS_PATH, DestinationList};
 use tidegate_base::net::allowed_destinations::Destination;
 use tidegate_server::http::request::encode_path_segment;
 

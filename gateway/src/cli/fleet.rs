@@ -9,15 +9,16 @@ use clap::{Args, Subcommand};
 use hyper::Uri;
 use serde_json::json;
 use tempfile::NamedTempFile;
-use tidegate_admin::api::devices::Device;
-use tidegate_admin::api::sites::{NewSite, SITES_PATH, SiteAlarm, SiteDetails, SiteEnrolment, SiteList};
-use tidegate_admin::monitoring::status::{SILENT_SITE_REMEDY, format_bytes};
-use tidegate_admin::site_file::toml_writer::format_string;
+use tidegate_api::devices::Device;
+use tidegate_base::text::format_bytes;
 use tidegate_base::text::text_encoding::read_small_text;
+use tidegate_fleet::api::sites::{NewSite, SITES_PATH, SiteAlarm, SiteDetails, SiteEnrolment, SiteList};
 use tidegate_fleet::report::{ProblemDetails, SiteHealth};
 use tidegate_fleet::rollouts::{RevisionState, SiteRevision};
 use tidegate_fleet::sites::{SiteLimits, SiteLimitsPatch, SiteState, SiteStatus};
+use tidegate_monitoring::status::SILENT_SITE_REMEDY;
 use tidegate_server::http::request::encode_path_segment;
+use tidegate_site_file::toml_writer::format_string;
 
 use super::client::{ClientArgs, GatewayClient, decode};
 use super::device::lookup::fetch_by_ids;
@@ -327,10 +328,6 @@ fn details(SiteDetails { status: site, alarms, .. }: &SiteDetails) -> Vec<String
 }
 
 fn problem_facts(report: &SiteHealth) -> Vec<(&'static str, String)> {
-    // An older site sends only the sentences.
-    if report.details.is_empty() {
-        return report.problems.iter().map(|problem| ("problem", problem.clone())).collect();
-    }
     let mut facts = Vec::new();
     for ProblemDetails { summary, cause, remedy } in &report.details {
         facts.push(("problem", summary.clone()));

@@ -3,12 +3,13 @@
 //! A message is acknowledged only after its line has been written and flushed, so anything that a pipe did not accept
 //! is redelivered. Status messages go to standard error, without consecutive repeats.
 
-use std::io::{self, Write};
+use std::io;
+use std::io::Write;
 use std::time::Instant;
 
 use clap::Args;
 use serde_json::{Value, json};
-use tidegate_admin::api::topics::{Persistence, TOPICS_PATH};
+use tidegate_api::topics::{Persistence, TOPICS_PATH};
 use tidegate_base::net::backoff::ExponentialBackoff;
 use tidegate_base::random::random;
 use tidegate_core::fields::parse_id;
@@ -214,7 +215,7 @@ impl TopicListener {
         {
             let kind = if *non_persistent { "non-persistent" } else { "persistent" };
             let suggestion = self.similar_topic().await.map(|name| format!(" (did you mean {name}?)"));
-            // An abandoned consumer would accumulate a backlog once the topic gets messages.
+            // An abandoned consumer would accumulate a backlog once the queue gets messages.
             let cleanup_hint = (!non_persistent && !self.args.unsubscribe).then(|| {
                 let subscriber = &self.subscriber;
                 format!("; 'tidegate consumer delete --queue {subscription} {subscriber}' removes the new consumer")
@@ -227,7 +228,7 @@ impl TopicListener {
         }
     }
 
-    /// Finds the subscribed topic whose name is closest to the requested one, if it is close enough to be a typo.
+    /// Finds the subscribed queue whose name is closest to the requested one, if it is close enough to be a typo.
     async fn similar_topic(&self) -> Option<String> {
         let topic = &self.args.subscription;
         let page = self

@@ -1,6 +1,7 @@
 //! `tidegate table`: the tables in which plugins look up rows.
 
-use std::io::{self, Read as _};
+use std::io;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
@@ -8,7 +9,7 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::Value;
-use tidegate_admin::api::tables::{TABLES_PATH, TableList, TableSummary};
+use tidegate_api::tables::{TABLES_PATH, TableList, TableSummary};
 use tidegate_base::config::Profile;
 use tidegate_base::text::text_encoding::{TextEncoding, open_file};
 use tidegate_csv::DecimalMark;

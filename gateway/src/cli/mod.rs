@@ -25,6 +25,7 @@ mod history;
 mod import;
 mod input_commands;
 mod interruption;
+mod item;
 mod listen;
 mod lookup_table;
 mod manual;
@@ -42,10 +43,9 @@ mod retention;
 mod rollout;
 mod rule;
 mod rule_targets;
-mod save_mode;
 mod secrets;
 mod selection;
-mod serve;
+pub(crate) mod serve;
 mod session_commands;
 mod site_file;
 mod subscription_commands;
@@ -242,9 +242,7 @@ pub(crate) fn main() -> ExitCode {
         Some(Command::Destination(args)) => run(destination_commands::run(args)),
         Some(Command::Apply(args)) => run(site_file::apply::run(args)),
         Some(Command::Export(args)) => run(site_file::export::run(args)),
-        Some(Command::Schema) => {
-            terminal::print_text(&format!("{:#}", tidegate_admin::site_file::source::site_file_schema()))
-        }
+        Some(Command::Schema) => site_file::schema::print(),
         Some(Command::Site(args)) => run(fleet::run(args)),
         Some(Command::Rollout(args)) => run(rollout::run(args)),
         Some(Command::ApiClient(args)) => run(api_client_commands::run(args)),

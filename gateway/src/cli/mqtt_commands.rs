@@ -4,10 +4,10 @@ use anyhow::{Context as _, anyhow, bail};
 use clap::{ArgGroup, Args, Subcommand};
 use hyper::StatusCode;
 use serde_json::Value;
-use tidegate_admin::api::mqtt::MQTT_PATH;
-use tidegate_admin::api::mqtt::broker::{MqttClient, MqttRetainedMessage, MqttSession};
-use tidegate_admin::api::mqtt::permissions::{MqttPermissionList, MqttPermissions};
-use tidegate_admin::api::mqtt::publish::{NewMqttMessage, PublishReceipt};
+use tidegate_api::mqtt::MQTT_PATH;
+use tidegate_api::mqtt::broker::{MqttClient, MqttRetainedMessage, MqttSession};
+use tidegate_api::mqtt::permissions::{MqttPermissionList, MqttPermissions};
+use tidegate_api::mqtt::publish::{NewMqttMessage, PublishReceipt};
 use tidegate_broker::TopicPermissions;
 use tidegate_server::http::request::encode_path_segment;
 

@@ -2,8 +2,8 @@
 
 use anyhow::bail;
 use clap::Args;
-use tidegate_admin::monitoring::losses::{LOSSES_PATH, UnacknowledgedLossList};
-use tidegate_admin::monitoring::status::{STATUS_PATH, Status, StatusPart};
+use tidegate_monitoring::losses::{LOSSES_PATH, UnacknowledgedLossList};
+use tidegate_monitoring::status::{STATUS_PATH, Status, StatusPart};
 
 use super::client::{ClientArgs, GatewayClient, decode};
 use super::terminal::{eprint, print, table};

@@ -2,7 +2,7 @@
 
 use clap::{Args, ValueEnum};
 use serde_json::json;
-use tidegate_admin::api::rules::SITE_SETTINGS_PATH;
+use tidegate_api::rules::SITE_SETTINGS_PATH;
 
 use super::client::GatewayClient;
 use super::terminal::print;

@@ -4,7 +4,7 @@ use anyhow::ensure;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value};
-use tidegate_admin::api::topics::{Persistence, TOPICS_PATH, Topic};
+use tidegate_api::topics::{Persistence, TOPICS_PATH, Topic};
 use tidegate_base::time::timestamps::format_duration;
 use tidegate_server::http::open_enum::OpenEnum;
 use tidegate_server::http::request::encode_path_segment;
@@ -114,7 +114,7 @@ async fn show(client: &GatewayClient, scope: &QueueScope, name: &str, non_persis
     let persistence = Persistence::from_flag(non_persistent);
     // The API answers with the default settings for any name.
     let queues: Vec<Topic> = decode_all(&scope.fetch_queues(client).await?)?;
-    let exists = queues.iter().any(|queue| queue.name == name && queue.persistence == persistence);
+    let exists = queues.iter().any(|queue| queue.is_named(name) && queue.persistence == persistence);
     ensure!(exists, "there is no {persistence} queue {name}; `tidegate queue list` lists them");
     let queue = client.get_unlimited(&scope.queue_path(&persistence, name)).await?;
     print_response(scope.json, &queue, |queue| labelled_lines(COLUMNS.into_iter().zip(cells(queue))))
@@ -167,7 +167,7 @@ fn queue_table(queues: &[Topic]) -> Vec<String> {
 fn cells(queue: &Topic) -> Vec<String> {
     let Topic { policy, figures, .. } = queue;
     vec![
-        queue.name.clone(),
+        queue.display_name().to_owned(),
         queue.persistence.to_string(),
         policy.on_full.to_string(),
         queue.subscriptions.to_string(),

@@ -1,7 +1,8 @@
 //! `tidegate restore`: puts a backup of either form into a data directory.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -14,6 +15,7 @@ use tidegate_base::time::timestamps;
 
 use super::interruption::clean_up_on_signal;
 use super::terminal::{ByteProgress, eprint, print};
+use crate::features::FEATURES;
 
 /// The data directory of the Debian package's service.
 const PACKAGE_DATA_DIR: &str = "/var/lib/tidegate";
@@ -122,6 +124,7 @@ async fn stage(args: &RestoreArgs) -> anyhow::Result<StagedRestore> {
         data_dir: &args.data,
         config_dir: args.config_dir.as_deref(),
         identity: args.identity.as_deref(),
+        settings: &FEATURES.settings(),
     };
     let mut staged = StagedRestore::stage(ByteProgress::new(input, "read"), &options).await?;
     let replaced = staged.replaced_files()?;

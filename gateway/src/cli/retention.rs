@@ -2,8 +2,8 @@
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
-use tidegate_admin::api::storage::retention::{RETENTION_PATH, Retention, RetentionSettings};
-use tidegate_admin::monitoring::status::format_bytes;
+use tidegate_api::storage::retention::{RETENTION_PATH, Retention, RetentionSettings};
+use tidegate_base::text::format_bytes;
 use tidegate_core::retention_period::RetentionOrigin;
 use tidegate_server::http::open_enum::OpenEnum;
 

@@ -10,19 +10,20 @@ use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
-use tidegate_admin::api::rollouts::{
+use tidegate_base::text::format_bytes;
+use tidegate_base::text::text_encoding::read_file;
+use tidegate_base::time::duration;
+use tidegate_fleet::api::rollouts::{
     PromotionRequest, REVISIONS_PATH, ROLLOUT_PATH, RevisionContents, RevisionList, RevisionRequest, RolloutRequest,
     RolloutStatus,
 };
-use tidegate_admin::monitoring::status::format_bytes;
-use tidegate_admin::site_file::source::{InvalidSiteFile, TomlFile, files_to_bundle};
-use tidegate_base::text::text_encoding::read_file;
-use tidegate_base::time::duration;
 use tidegate_fleet::rollouts::{Manifest, RevisionState, Rollout, RolloutOptions, SiteRevision};
+use tidegate_site_file::source::{InvalidSiteFile, TomlFile, files_to_bundle};
 
 use super::client::{ClientArgs, GatewayClient, decode, json_body};
 use super::site_file::print_errors;
 use super::terminal::{eprint, optional_cell, print_response, print_table, table};
+use crate::features::FEATURES;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// In a larger fleet, the sites that have nothing to do are only counted.
@@ -196,7 +197,8 @@ pub(crate) async fn run(RolloutArgs { gateway, json, command }: RolloutArgs) -> 
 
 fn read_revision(file: &Path, first_sites: Vec<String>, options: RolloutOptions) -> anyhow::Result<RevisionRequest> {
     let source = TomlFile::read_site_file(file)?;
-    let paths = files_to_bundle(&source).map_err(|lines| InvalidSiteFile { name: source.name.clone(), lines })?;
+    let paths =
+        files_to_bundle(&source, FEATURES).map_err(|lines| InvalidSiteFile { name: source.name.clone(), lines })?;
     let mut files = BTreeMap::new();
     for path in paths {
         let local = file.with_file_name("").join(&path);

@@ -4,7 +4,7 @@ use anyhow::anyhow;
 use clap::Args;
 use hyper::StatusCode;
 use serde::Serialize;
-use tidegate_admin::api::devices::DEVICES_PATH;
+use tidegate_api::devices::DEVICES_PATH;
 use tidegate_core::subscriptions::errors::DISCARD_STATE_HINT;
 use tidegate_engine::subscription_extension::{PluginRef, PluginSettings};
 use tidegate_plugin::World;

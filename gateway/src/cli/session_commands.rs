@@ -1,7 +1,7 @@
 //! `tidegate session`: list and end the sessions of "Keep me logged in".
 
 use clap::{Args, Subcommand};
-use tidegate_admin::api::sessions::{SESSIONS_PATH, SessionList};
+use tidegate_api::sessions::{SESSIONS_PATH, SessionList};
 use tidegate_server::http::request::encode_path_segment;
 
 use super::client::ClientArgs;

@@ -11,7 +11,7 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::json;
-use tidegate_admin::api::tenants::{DEFAULT_ADMIN_NAME, NewTenant, TENANTS_PATH, has_stored_rules};
+use tidegate_api::tenants::{DEFAULT_ADMIN_NAME, NewTenant, TENANTS_PATH, has_stored_rules};
 use tidegate_base::clock::Clock;
 use tidegate_base::config::Config;
 use tidegate_base::json;
@@ -32,6 +32,7 @@ use super::account_display::{TenantSummary, UserSummary, format_roles, print_ten
 use super::client::{ClientArgs, GATEWAY_HEADING, GatewayClient, decode, decode_all};
 use super::rule_targets::send_and_wait;
 use super::terminal::{eprint, print};
+use crate::features::FEATURES;
 
 /// Options that select either a running gateway or the data directory of a stopped one.
 #[derive(Args, Debug)]
@@ -480,7 +481,7 @@ pub(super) struct OfflineStore {
 
 impl OfflineStore {
     pub(super) async fn open(data_dir: &Path, config: Option<&Path>) -> anyhow::Result<Self> {
-        let config = Config::load(config, environment())?;
+        let config = Config::load(&FEATURES.settings(), config, environment())?;
         let lock = lock_database(data_dir, "the gateway is running, use --url, or stop the gateway first").await?;
         let store = Store::open(data_dir, &config.store).await.context("cannot open the database")?;
         if store.was_upgraded {

@@ -6,6 +6,8 @@ pub(crate) enum Api {
     Events,
     Alarms,
     Operations,
+    /// The entities of NGSI-LD, whose attributes count as fragments.
+    Entities,
 }
 
 impl Api {
@@ -17,6 +19,7 @@ impl Api {
             "events" | "eventsWithChildren" => Self::Events,
             "alarms" | "alarmsWithChildren" => Self::Alarms,
             "operations" => Self::Operations,
+            "entities" => Self::Entities,
             _ => return None,
         })
     }
@@ -60,6 +63,9 @@ impl Api {
                     | b"delivery"
                     | b"agentId"
             ),
+            Self::Entities => {
+                matches!(key, b"id" | b"type" | b"scope" | b"createdAt" | b"modifiedAt" | b"deletedAt" | b"@context")
+            }
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Access control. Every operation of the OpenAPI document needs an entry in [`TABLE`], and is tried with each role
 //! alone, with no role, as the administrator of another tenant, and without a login.
 //!
-//! A route cannot be served without being in the document: a unit test in `admin/openapi/mod.rs` compares the document
+//! A route cannot be served without being in the document: a unit test in `gateway/src/tests/openapi/` compares the document
 //! with the route tables, and a test here checks that routes come from these tables only.
 
 mod changes;
@@ -581,5 +581,5 @@ fn routes_are_added_only_through_the_route_tables() {
         "crates/admin/src/routes.rs",
     ]
     .map(|file| (file.to_owned(), 1));
-    assert_eq!(found, expected.into(), "add routes to a list that `tidegate_admin::routes::families` reads");
+    assert_eq!(found, expected.into(), "add routes to a list that `tidegate_api::routes::families` reads");
 }

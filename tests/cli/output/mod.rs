@@ -170,7 +170,7 @@ password = {{ env = "SITE_SECRET" }}
     let printed = expect(&gateway, "export", 0, &notices);
     expect(&gateway, "export --output copy/site.toml", 0, &["wrote copy/keep.js"]);
     let exported = fs::read_to_string(gateway.path("copy/site.toml")).unwrap();
-    assert!(printed.starts_with(&exported) && exported.contains("password = { env = "), "{exported}");
+    assert!(printed.starts_with(&exported) && exported.contains("[outputs.hook.password]\nenv = "), "{exported}");
     fs::write(gateway.path("copy/keep.js"), "edited").unwrap();
     expect(&gateway, "export --output copy/site.toml", 1, &["copy/keep.js exists with other content", "--force"]);
     expect(&gateway, "export --output copy/site.toml --force", 0, &[]);

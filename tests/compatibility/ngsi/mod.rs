@@ -13,7 +13,9 @@ mod plugins;
 mod purge;
 mod queries;
 mod queue;
+mod site_file;
 mod timing;
+mod tools;
 pub(crate) mod vectors;
 
 use serde_json::{Value, json};

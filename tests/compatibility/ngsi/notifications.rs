@@ -47,7 +47,7 @@ async fn notifications_have_headers_and_counts_survive_restart() {
     for (path, body) in [(SUBSCRIPTIONS, spec), (ENTITIES, room())] {
         gateway.post(path, &body).header("NGSILD-Tenant", "t1").await.expect(201);
     }
-    wait_for_log(&gateway, &["push delivery is failing", "503"]).await;
+    wait_for_log(&gateway, &["delivery is failing", "503"]).await;
     gateway.restart().await;
     for pushed in endpoint.take(2).await {
         let headers = ["fiware-service", "ngsild-tenant", "content-type", "link"].map(|name| pushed.header(name));

@@ -75,6 +75,23 @@ async fn filters_transforms_and_faults_apply_per_entity() {
 }
 
 #[tokio::test]
+async fn fragments_to_copy_and_rate_limit_apply_to_entities() {
+    let plugins = json!({"tidegate": {
+        "filters": [{"plugin": "rate-limit", "settings": {"seconds": 3600}}],
+        "transforms": [{"plugin": "fragments-to-copy", "settings": ["temperature"]}],
+    }});
+    let (gateway, mut endpoint) = start_with_subscription("", &plugins).await;
+    gateway.post(ENTITIES, &room()).await.expect(201);
+    let mut expected = room();
+    expected.as_object_mut().unwrap().remove("isIn");
+    assert_eq!(endpoint.next().await.json()["data"], json!([expected]));
+
+    upsert(&gateway, [1], 22).await;
+    upsert(&gateway, [2], 23).await;
+    assert_eq!(temperatures(&endpoint.next().await.json()), [23], "the first room has been notified within the hour");
+}
+
+#[tokio::test]
 async fn invalid_transform_output_is_counted_once() {
     let mut gateway = Gateway::with_config(PUSH_CONFIG).await;
     let broker = MockBroker::start().await;

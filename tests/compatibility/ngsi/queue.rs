@@ -190,8 +190,11 @@ async fn operators_can_set_queue_limits_but_not_remove_the_consumer() {
     let set = gateway.put(&format!("/tidegate/v1/topics/persistent/{topic}"), &settings).await.expect(200).json();
     assert_eq!(set["policy"]["ttlSeconds"], 600);
     assert_eq!(set["policy"]["gapMessages"], true, "gap messages are needed to count lost notifications");
-    let (succeeded, _, error) = gateway.run(&["consumer", "delete", "--queue", topic, "notifications"], "");
-    assert!(!succeeded && error.contains("Delete its NGSI-LD subscription"), "{error}");
+    assert_eq!(set["consumers"][0]["push"], false, "the consumer is no output");
+    for queue in [topic, set["subscription"].as_str().unwrap()] {
+        let (succeeded, _, error) = gateway.run(&["consumer", "delete", "--queue", queue, "notifications"], "");
+        assert!(!succeeded && error.contains(&format!("delete that subscription at {SUBSCRIPTION}")), "{error}");
+    }
     upsert(&gateway, [1], 7).await;
     assert_eq!(received_temperatures(&gateway, &mut endpoint).await, [[7]]);
 }

@@ -132,7 +132,7 @@ async fn aws_accepts_a_backlog_within_its_limits_over_one_connection() {
     eventually("both outputs have published", async || (cloud.log().messages.len() == 183).then_some(())).await;
     assert_eq!(cloud.log().logins.len(), 1);
     gateway.delete(&qos_0).await.expect(204);
-    let conflict = (json!({"keepAliveSeconds": 60}), &["another push consumer is connected with this clientId"][..]);
+    let conflict = (json!({"keepAliveSeconds": 60}), &["another output is connected with this clientId"][..]);
     expect_errors(&gateway, &target, &[conflict]).await;
 
     // The shown target has `***` for the key, which keeps the stored one.
@@ -236,7 +236,7 @@ async fn azure_tokens_are_renewed_without_a_failure_and_a_refused_message_is_set
         assert!(log.logins[0] != log.logins[1] && log.disconnects >= 1);
         assert!(log.violations.is_empty(), "{:?}", log.violations);
     }
-    assert!(!gateway.stderr().contains("push delivery is failing"), "{}", gateway.stderr());
+    assert!(!gateway.stderr().contains("delivery is failing"), "{}", gateway.stderr());
     for (_, output) in clouds {
         gateway.delete(&output).await.expect(204);
     }

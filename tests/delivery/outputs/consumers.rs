@@ -81,8 +81,8 @@ async fn validation_errors_name_the_field() {
     }
     assert_eq!(gateway.get(PATH).await.expect(200).json()["consumers"], json!([]));
     for path in ["/tidegate/v1/consumers/1", "/tidegate/v1/consumers/x"] {
-        gateway.get(path).await.expect_error(404, "no such push consumer");
-        gateway.delete(path).await.expect_error(404, "no such push consumer");
+        gateway.get(path).await.expect_error(404, "no such output");
+        gateway.delete(path).await.expect_error(404, "no such output");
     }
 }
 

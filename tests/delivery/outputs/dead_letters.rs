@@ -173,12 +173,7 @@ async fn only_refusals_of_the_message_become_dead_letters() {
     let mut cases = Vec::new();
     cases.extend(["/400", "/409", "/413", "/422", "/404/{type}", "/414/{type}"].map(|at| (raw(at), true)));
     cases.extend(["/401/{type}", "/403/{type}", "/404", "/414", "/429", "/503"].map(|at| (raw(at), false)));
-    cases.extend([
-        (json!({"uri": endpoint.url("/400")}), true),
-        // Site files and stored outputs may still have the former option.
-        (json!({"uri": endpoint.url("/400"), "deadLetters": true}), true),
-        (json!({"uri": endpoint.url("/400"), "format": "raw", "deadLetters": false}), true),
-    ]);
+    cases.push((json!({"uri": endpoint.url("/400")}), true));
     // MQTT 5, section 3.4.2.1: 0x99 is "payload format invalid", 0x97 "quota exceeded".
     let brokers = [MockBroker::start().await, MockBroker::start().await];
     brokers[0].script([BrokerAction::Refuse(0x99)]);
@@ -249,23 +244,4 @@ async fn a_redirect_counts_as_delivered_only_by_choice() {
     let received = values(&endpoint.drain());
     assert_eq!(received[received.len() - 3..], [1, 2, 3]);
     assert_eq!(counts(&gateway, &path).await, [0, 0]);
-}
-
-#[tokio::test]
-async fn outputs_that_were_stored_or_described_without_dead_letters_have_them() {
-    let (mut gateway, device) = start_gateway("").await;
-    let endpoint = MockEndpoint::start().await;
-    endpoint.set_default(MockReply::Status(400));
-    let path = create_output(&gateway, "subA", json!({"uri": endpoint.url("/")})).await;
-    gateway.stop().await;
-    let sql = "UPDATE push SET target = json_set(target, '$.deadLetters', json('false'))";
-    let mut database = gateway.database().await;
-    sqlx::query(sql).execute(&mut database).await.unwrap();
-    sqlx::Connection::close(database).await.unwrap();
-    gateway.start_process().await;
-    let site = json!({"outputs": {"subA": {"subscription": "Sub1", "uri": endpoint.url("/"), "deadLetters": false}}});
-    assert_eq!(gateway.put("/tidegate/v1/site", &site).await.expect(200).json()["changes"], json!([]));
-    measure(&gateway, &device, 1..=1).await;
-    gateway.wait_for_backlog("Sub1", "subA", 0).await;
-    assert_eq!(dead_values(&gateway, &path).await, [1]);
 }

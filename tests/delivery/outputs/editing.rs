@@ -164,7 +164,7 @@ async fn secrets_are_kept_by_an_edit_and_never_shown() {
     assert_eq!(broker.next().await.login.password, Some(password));
 
     texts.push(gateway.stderr());
-    assert!(gateway.stderr().contains("push delivery is failing"));
+    assert!(gateway.stderr().contains("delivery is failing"));
     for line in texts.iter().flat_map(|text| text.lines()) {
         assert!(!line.contains(SECRET) && !line.contains(encoded), "{line}");
     }

@@ -182,7 +182,7 @@ async fn site_with_a_map_and_secrets_survives_a_restart_and_an_export() {
 
     let exported = run(&gateway, "export", &[]).await.unwrap();
     assert!(exported.contains("\nflow;input;0x34;u16;0,1;°C\n"), "{exported}");
-    assert!(exported.contains("[inputs.box]\nhost = {}\n"), "{exported}");
+    assert!(exported.contains("[inputs.box.host]\n"), "{exported}");
     assert!(!exported.contains("s3cret") && !exported.contains("decoder"), "{exported}");
     assert!(!gateway.get("/tidegate/v1/inputs/plug").await.expect(200).text().contains("s3cret"));
     let secrets: Vec<_> = exported.lines().filter_map(|line| Some((line.strip_prefix("#   ")?, "s3cret"))).collect();

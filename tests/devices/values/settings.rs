@@ -110,7 +110,13 @@ async fn site_file_exports_prunes_and_explains_settings() {
     let gateway = Gateway::start().await;
     apply(&gateway, GAS, "").unwrap();
     let exported = run(&gateway, "export").unwrap();
-    assert_has(&exported, &["[devices.gas] name = \"Gas meter\" area =", "{ label = \"Pipe\", min = -40, max = 80,"]);
+    assert_has(
+        &exported,
+        &[
+            "[devices.gas] name = \"Gas meter\" area =",
+            "[devices.gas.values.temperature] label = \"Pipe\" min = -40 max = 80",
+        ],
+    );
     assert_has(&apply(&gateway, &exported, "--prune").unwrap(), &["no changes"]);
     assert_has(&apply(&gateway, "[inputs]", "--prune").unwrap(), &["no changes"]);
     assert_has(&apply(&gateway, "[devices]", "").unwrap(), &["kept without --prune: settings of gas"]);
@@ -132,9 +138,9 @@ async fn site_file_exports_prunes_and_explains_settings() {
             "site.toml:1: devices.a.values.t.min: is 80, which is above `max` (-40)",
             "write values.\"ENERGY.Power\"",
             "devices.c.values.t.max: must be a number; remove the quotes",
-            "devices.d.values: must be a table",
-            "site.toml:5: rules.e.days: must be a list; put the value in square brackets",
-            "rules.f.then: must be a list; put the table in square brackets",
+            "devices.d.values: must be a JSON object; write a table",
+            "site.toml:5: rules.e.days: must be a JSON array; put the value in square brackets",
+            "rules.f.then: must be a JSON array; put the table in square brackets",
             "has 10 errors",
         ],
     );

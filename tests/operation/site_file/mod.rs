@@ -606,3 +606,21 @@ async fn an_export_applies_whatever_names_the_user_has_chosen() {
     run(&gateway, &["apply", "site.toml"], &variables).unwrap();
     assert_eq!(gateway.put(&format!("{SITE}?dryRun=true"), &site).await.expect(200).json()["changes"], json!([]));
 }
+
+#[tokio::test]
+async fn an_exported_subscription_never_selects_another_device_with_the_same_id() {
+    let gateway = Gateway::start().await;
+    let other = Gateway::start().await;
+    let device = json!({"name": "pump", "c8y_IsDevice": {}});
+    let id = gateway.post("/inventory/managedObjects", &device).await.expect(201).json()["id"].clone();
+    let subscription = json!({"context": "mo", "source": {"id": id}, "subscription": "pump"});
+    gateway.post("/notification2/subscriptions", &subscription).await.expect(201);
+    let mut site = get(&gateway, SITE).await;
+    assert_eq!(changes(gateway.put(SITE, &site).await), [""; 0]);
+
+    let refusal = ["subscriptions.pump.source: is a device of the gateway that exported the file"];
+    assert_start_with(&errors(other.put(SITE, &site).await), &refusal);
+    let other_id = other.post("/inventory/managedObjects", &device).await.expect(201).json()["id"].clone();
+    site["subscriptions"]["pump"]["source"] = other_id;
+    assert_start_with(&errors(other.put(SITE, &site).await), &refusal);
+}

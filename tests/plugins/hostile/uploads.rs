@@ -46,7 +46,7 @@ async fn hostile_components_are_refused_without_leftovers() {
     for (name, query, body, text) in [
         ("an endless start function", "a", component("faulty/loop-start"), "exceeded its time limit"),
         ("a module that is slow to compile", "a", slow_to_compile(4_000, 4_000), "the compiler was terminated"),
-        ("a component for another world", "a&world=transform", valid.clone(), "is for the world 'filter'"),
+        ("a component for another world", "a&world=transform", valid.clone(), "is of the kind 'filter'"),
         ("a core module", "a", b"\0asm\x01\0\0\0".to_vec(), "core module"),
         ("an eighth of a component", "a", truncated(1), "The plugin cannot be used: "),
         ("half of a component", "a", truncated(4), "The plugin cannot be used: "),

@@ -40,7 +40,7 @@ async fn usage(gateway: &Gateway, subscription: &str) -> Value {
 }
 
 /// Waits until a topic has exactly `count` held messages. A message is also held until it has been processed.
-pub(super) async fn wait_for_held(gateway: &Gateway, topic: &str, count: u64) {
+pub(crate) async fn wait_for_held(gateway: &Gateway, topic: &str, count: u64) {
     eventually(&format!("{topic} has {count} held messages"), async || {
         let topic = gateway.get(&format!("/tidegate/v1/topics/persistent/{topic}")).await.expect(200).json();
         (topic["figures"]["heldMessages"] == count).then_some(())

@@ -6,6 +6,8 @@ import { fill, h } from "../../lib/dom.js";
 import { ago, dateTime, duration, number } from "../../lib/format.js";
 import { REFRESH_MS, every } from "../../lib/live.js";
 import { navigate } from "../../lib/page.js";
+import { stepsOf } from "../../lib/plugins.js";
+import { pluginCards } from "../../lib/queues.js";
 import { hasRole } from "../../lib/session.js";
 import { pagedTable } from "../../lib/table.js";
 import {
@@ -16,6 +18,8 @@ import { NGSI, loadPage, sectionHeader, shortName } from "./common.js";
 /** @import { Page } from "../../lib/page.js" */
 
 const LIST = "#/entities/subscriptions";
+/** Held messages can be the data of any device. */
+const HELD_MESSAGE_ROLES = ["NOTIFICATION_2_ADMIN", "MEASUREMENT_READ", "EVENT_READ", "ALARM_READ"];
 
 const targetOf = (/** @type {string} */ id) => NGSI + path`/subscriptions/${id}`;
 const nameOf = (/** @type {any} */ { id, subscriptionName }) => subscriptionName?.trim() || id;
@@ -121,10 +125,13 @@ export async function renderSubscription({ root, signal, reload }, id) {
   const subscription = await refresh();
   const { watchedAttributes, q, throttling, timeInterval, expiresAt, description } = subscription;
   const actions = actionButtons(subscription, reload, () => navigate(LIST), false);
+  const showsPlugins = stepsOf(subscription).length > 0 && HELD_MESSAGE_ROLES.every((role) => hasRole(role));
+  const plugins = showsPlugins ? await pluginCards({ id }, signal, { hasWorkbench: false }) : undefined;
   fill(root,
     pageHeader(nameOf(subscription), { parent: ["NGSI-LD subscriptions", LIST], status: state, description, actions }),
     failure,
     stats,
+    plugins?.held,
     card({ title: "Settings" },
       facts([
         ["ID", code(id)],
@@ -137,6 +144,7 @@ export async function renderSubscription({ root, signal, reload }, id) {
         ["Interval", timeInterval && duration(timeInterval)],
         ["Expires", expiresAt && dateTime(expiresAt)],
       ]),
-      disclosure("JSON", () => codeBlock(subscription))));
+      disclosure("JSON", () => codeBlock(subscription))),
+    plugins?.usage);
   every(REFRESH_MS, signal, refresh);
 }

@@ -35,9 +35,7 @@ function reportedProblems(report) {
   const missingCause = hasRole("TIDEGATE_OPERATOR")
     ? "The site sends the cause only if its output has `statusDetails`. `tidegate status` shows it there."
     : "Only an operator can see the cause.";
-  const olderRelease = "This site's version sends no cause or remedy. `tidegate status` shows them there.";
-  const problems = report.details?.map((details) => ({ cause: missingCause, ...details })) ??
-    report.problems.map((summary) => ({ summary, cause: olderRelease }));
+  const problems = (report.details ?? []).map((details) => ({ cause: missingCause, ...details }));
   const more = report.problemCount - new Set(problems.map(({ summary }) => summary)).size;
   if (more <= 0) return problems;
   return [...problems, { summary: count(more, "more problem"), cause: "`tidegate status` lists all at the site." }];

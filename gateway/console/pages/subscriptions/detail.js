@@ -80,6 +80,14 @@ export function describeSelection(subscription) {
 }
 
 /**
+ * Links to the NGSI-LD subscription whose own queue this is, if there is one.
+ * @param {any} topic
+ */
+function ownerLink({ subscription }) {
+  return subscription && link(path`#/entities/subscriptions/${subscription}`, null, subscription);
+}
+
+/**
  * @param {any} topic
  * @param {string} [shownId] The subscription whose held messages the page lists.
  */
@@ -90,7 +98,8 @@ function problems(topic, shownId) {
     topic.held.map((/** @type {any} */ { subscription, messages, oldestAgeSeconds }) =>
       subscription !== shownId && notice("warning",
         `Held for up to ${duration(oldestAgeSeconds)}: ${count(messages, "message")} that the plugins of `,
-        topic.output ?? link(path`#/subscriptions/${subscription}`, null, `subscription ${subscription}`),
+        topic.output ?? ownerLink(topic) ??
+          link(path`#/subscriptions/${subscription}`, null, `subscription ${subscription}`),
         " have failed on or not yet processed. No consumer gets them until then.")),
   ];
 }
@@ -228,16 +237,17 @@ export async function renderDetail(page, key, chosen) {
   /** @type {any} */
   let topic;
   const deadLetters = deadLetterCards(key, signal, () => consumers.refresh());
-  const isOutput = (/** @type {any} */ { push, output }) => Boolean(push || output);
+  // The gateway itself consumes the queues whose names have a colon.
+  const isClient = (/** @type {any} */ { push, output }) => !push && !output && !key.name.includes(":");
   const actions = (/** @type {any} */ consumer) => [
     canReadMessages && consumer.messages > 0 && button("Show messages", () =>
       showWaitingMessages(key, consumer, signal), { small: true, label: `Show messages for ${consumer.name}` }),
-    !isOutput(consumer) && skipButton(key, consumer, signal, consumers.refresh),
-    canReplay && !isOutput(consumer) && button("Replay history", () =>
+    isClient(consumer) && skipButton(key, consumer, signal, consumers.refresh),
+    canReplay && isClient(consumer) && button("Replay history", () =>
       showReplay(consumerUrl(key, consumer.name), consumer.name, signal),
     { small: true, label: `Replay history to ${consumer.name}` }),
     // An output is deleted on its own page, which says what else is lost.
-    canRemove && !isOutput(consumer) && deleteButton({
+    canRemove && isClient(consumer) && deleteButton({
       verb: ["Remove", "Removed"],
       what: `the consumer ${consumer.name}`,
       consequence: `It loses its backlog of ${count(waitingMessages(consumer) ?? 0, "message")}` +
@@ -277,7 +287,7 @@ export async function renderDetail(page, key, chosen) {
 
   const add = canManageDelivery() && linkButton("New output", newOutputAddress(key), { icon: "plus", small: true });
   fill(root,
-    pageHeader(key.name, {
+    pageHeader(topic?.subscription ?? key.name, {
       parent: canManageDelivery() ? ["Subscriptions", "#/subscriptions"] : ["Queues", "#/topics"],
       status: key.persistence !== "persistent" && badge("In memory"),
       actions: subscription && subscriptionActions(subscription),

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::Context as _;
-use tidegate_base::config::Config;
+use tidegate_base::config::{Config, SettingsSection};
 use tidegate_base::process::data_dir::write_private_file;
 use tidegate_base::secret::REDACTED;
 use tidegate_base::text::text_encoding::read_small_text;
@@ -18,9 +18,14 @@ use crate::manifest::{CONFIG_NAME, Manifest};
 const LEADING_KEYS: [&str; 4] = ["network.lan", "network.tls", "limits.profile", "plugins.engine"];
 
 /// `staged` has the files, which will be in the absolute directory `target`. Returns notes for the user.
-pub(crate) fn adapt(manifest: &Manifest, staged: &Path, target: &Path) -> anyhow::Result<Vec<String>> {
+pub(crate) fn adapt(
+    manifest: &Manifest,
+    sections: &[SettingsSection],
+    staged: &Path,
+    target: &Path,
+) -> anyhow::Result<Vec<String>> {
     let mut notes = Vec::new();
-    if let Err(error) = adapt_settings(manifest, staged, target, &mut notes) {
+    if let Err(error) = adapt_settings(manifest, sections, staged, target, &mut notes) {
         notes.push(format!("{CONFIG_NAME} has an error, so correct it and check its paths: {error:#}"));
     }
     if let Some(site_file) = &manifest.site_file {
@@ -32,7 +37,13 @@ pub(crate) fn adapt(manifest: &Manifest, staged: &Path, target: &Path) -> anyhow
     Ok(notes)
 }
 
-fn adapt_settings(manifest: &Manifest, staged: &Path, target: &Path, notes: &mut Vec<String>) -> anyhow::Result<()> {
+fn adapt_settings(
+    manifest: &Manifest,
+    sections: &[SettingsSection],
+    staged: &Path,
+    target: &Path,
+    notes: &mut Vec<String>,
+) -> anyhow::Result<()> {
     let file = staged.join(CONFIG_NAME);
     if !file.exists() {
         write_private_file(&file, b"")?;
@@ -46,7 +57,7 @@ fn adapt_settings(manifest: &Manifest, staged: &Path, target: &Path, notes: &mut
     }
     let mut changed = Vec::new();
     for is_leading in [true, false] {
-        let present = Config::load_valid_keys(Some(&file), std::iter::empty())?.0.changed_settings();
+        let present = Config::load_valid_keys(sections, Some(&file), std::iter::empty())?.0.changed_settings();
         for (key, json) in &settings {
             if LEADING_KEYS.contains(&key.as_str()) != is_leading || present.get(key) == Some(json) {
                 continue;

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use nix::unistd::geteuid;
 use tempfile::TempDir;
+use tidegate_base::config::SettingsSection;
 use tidegate_base::process::data_dir::{
     DAMAGE_MARKER_FILE, KEYS_DIR, UNSEEN_LOSSES_FILE, create_private_dir, flush_file, write_private_file,
 };
@@ -41,6 +42,8 @@ pub struct RestoreOptions<'a> {
     pub config_dir: Option<&'a Path>,
     /// The file with the private key of an encrypted backup.
     pub identity: Option<&'a Path>,
+    /// The features' sections of the configuration.
+    pub settings: &'a [SettingsSection],
 }
 
 /// A backup that has been verified. Dropping it leaves the directories as they were.
@@ -98,7 +101,8 @@ impl StagedRestore {
         match (&manifest, options.config_dir) {
             (Some(manifest), Some(directory)) => {
                 let directory = config_dir.insert(normalize(&std::path::absolute(directory)?));
-                notes = configuration::adapt(manifest, &staging.path().join(CONFIG_PREFIX), directory)?;
+                notes =
+                    configuration::adapt(manifest, options.settings, &staging.path().join(CONFIG_PREFIX), directory)?;
             }
             (Some(_), None) => {
                 notes.push(

@@ -100,7 +100,7 @@ fn the_configuration_is_adapted_to_its_new_directory() {
     contents(root.path()).write(&database(root.path()), None, &mut bytes).unwrap();
     let (unpacked, manifest) = unpack(&bytes).unwrap();
     let staged = unpacked.path().join("config");
-    let notes = configuration::adapt(&manifest, &staged, Path::new("/new")).unwrap();
+    let notes = configuration::adapt(&manifest, &[], &staged, Path::new("/new")).unwrap();
     let read = |name: &str| fs::read_to_string(staged.join(name)).unwrap();
     let other = format!("files{}/other", root.path().display());
 
@@ -120,7 +120,7 @@ fn a_site_without_a_site_file_gets_the_variables_of_its_revisions_back() {
     let staged = tempfile::tempdir().unwrap();
     let environment = [("KEY".to_owned(), "k".to_owned())].into();
     let manifest = Manifest { variables_file: Some("north.toml".to_owned()), environment, ..Manifest::default() };
-    configuration::adapt(&manifest, staged.path(), Path::new("/new")).unwrap();
+    configuration::adapt(&manifest, &[], staged.path(), Path::new("/new")).unwrap();
     let written = fs::read_to_string(staged.path().join("site/site.env")).unwrap();
     assert_eq!(written, "KEY=\"k\"\nTIDEGATE_VARIABLES=\"/new/north.toml\"\n");
 }

@@ -7,17 +7,21 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Declares an enum whose variants each have a word.
+/// Declares an enum whose variants each have a word. An optional last variant holds something that has a `name`.
 macro_rules! words {
-    ($(#[$meta:meta])* $name:ident { $($(#[$doc:meta])* $variant:ident = $word:literal,)* }) => {
+    (
+        $(#[$meta:meta])* $name:ident { $($(#[$doc:meta])* $variant:ident = $word:literal,)* }
+        $(#[$open_doc:meta] $open:ident($declared:ty))?
+    ) => {
         $(#[$meta])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         pub enum $name {
             $($(#[$doc])* #[serde(rename = $word)] $variant,)*
+            $(#[$open_doc] #[serde(skip)] $open(&'static $declared),)?
         }
 
         impl $name {
-            /// All variants, in their order.
+            /// The variants that have a word of their own, in their order.
             pub const ALL: &[Self] = &[$(Self::$variant),*];
 
             /// The word that users and programs see.
@@ -25,6 +29,7 @@ macro_rules! words {
             pub fn as_str(self) -> &'static str {
                 match self {
                     $(Self::$variant => $word,)*
+                    $(Self::$open(declared) => declared.name,)?
                 }
             }
         }
@@ -128,8 +133,6 @@ words! {
         Gateway = "gateway",
         /// All inputs.
         Inputs = "inputs",
-        /// The connection to Kafka.
-        Kafka = "kafka",
         /// Refused logins.
         Logins = "logins",
         /// The lost messages that nobody has acknowledged.
@@ -148,8 +151,6 @@ words! {
         Rules = "rules",
         /// The sites of a central gateway.
         Sites = "sites",
-        /// All streams.
-        Streams = "streams",
         /// The certificate of the gateway.
         Tls = "tls",
         /// The queues of subscriptions.
@@ -157,6 +158,21 @@ words! {
         /// The current values of devices.
         Values = "values",
     }
+    /// A part that a feature declares.
+    Feature(FeatureComponent)
+}
+
+/// The words for a part of the gateway that a feature adds.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct FeatureComponent {
+    /// The word in the status, and in the types of alarms.
+    pub name: &'static str,
+    /// Begins a sentence about a problem, as `The MQTT broker` does.
+    pub noun_phrase: &'static str,
+    /// The whole sentence, for the conditions that need their own.
+    pub sentences: &'static [(Condition, &'static str)],
+    /// What to do about a problem, in general terms.
+    pub remedy: &'static str,
 }
 
 words! {
@@ -206,15 +222,16 @@ impl Subject {
         Self::Item(kind, name.to_string())
     }
 
-    /// The reverse of `Display`, for the type of a stored alarm.
+    /// The reverse of `Display`, for the type of a stored alarm. `declared` are the components of features.
     #[must_use]
-    pub fn from_key(key: &str) -> Option<Self> {
+    pub fn from_key(key: &str, declared: &[&'static FeatureComponent]) -> Option<Self> {
         if key == MISSED_PUBLICATIONS {
             return Some(Self::MissedPublications);
         }
         let to_item = |kind: &ItemKind| Some(Self::item(*kind, key.strip_prefix(kind.as_str())?.strip_prefix(' ')?));
-        let component = Component::ALL.iter().find(|component| component.as_str() == key);
-        component.map(|component| Self::Component(*component)).or_else(|| ItemKind::ALL.iter().find_map(to_item))
+        let mut components = Component::ALL.iter().copied().chain(declared.iter().copied().map(Component::Feature));
+        let component = components.find(|component| component.as_str() == key);
+        component.map(Self::Component).or_else(|| ItemKind::ALL.iter().find_map(to_item))
     }
 }
 
@@ -234,12 +251,14 @@ mod tests {
 
     #[test]
     fn each_subject_is_found_again_by_its_key() {
-        let components = Component::ALL.iter().map(|component| Subject::Component(*component));
+        static PUMPS: FeatureComponent =
+            FeatureComponent { name: "pumps", noun_phrase: "", sentences: &[], remedy: "" };
+        let components = Component::ALL.iter().copied().chain([Component::Feature(&PUMPS)]).map(Subject::Component);
         let items = ItemKind::ALL.iter().map(|kind| Subject::item(*kind, "rule a of b"));
         for subject in components.chain(items).chain([Subject::MissedPublications]) {
-            assert_eq!(Subject::from_key(&subject.to_string()), Some(subject));
+            assert_eq!(Subject::from_key(&subject.to_string(), &[&PUMPS]), Some(subject));
         }
         assert_eq!(Subject::item(ItemKind::Output, "influx").to_string(), "output influx");
-        assert_eq!(Subject::from_key("outputs"), None);
+        assert_eq!(Subject::from_key("outputs", &[]), None);
     }
 }

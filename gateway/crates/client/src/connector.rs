@@ -155,9 +155,7 @@ impl ClientConnector {
     fn tls_advice(&self, error: &(dyn Error + 'static)) -> Option<&'static str> {
         use AlertDescription as Alert;
         if let Some(Misconfiguration::UnknownIssuer | Misconfiguration::SelfSigned) = Misconfiguration::detect(error) {
-            return Some(
-                "put the CA into the setting push.ca, or into a push consumer's tls.ca or an input's poll.tls.ca",
-            );
+            return Some("put the CA into the setting push.ca, or into an output's tls.ca or an input's poll.tls.ca");
         }
         let alert = match find_cause(error)? {
             rustls::Error::AlertReceived(alert) => *alert,
@@ -194,9 +192,7 @@ impl ClientConnector {
             _ if self.options.has_client_certificate() => {
                 Some("check that tls.certificate, or its CA, is registered with the endpoint")
             }
-            _ => {
-                Some("if the endpoint requires a client certificate, set a push consumer's tls.certificate and tls.key")
-            }
+            _ => Some("if the endpoint requires a client certificate, set an output's tls.certificate and tls.key"),
         }
     }
 

@@ -1,6 +1,7 @@
 //! Fields that all objects have: ids, names and `self` links.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use tidegate_base::json;
@@ -96,6 +97,24 @@ pub fn push_self(base_url: &str, path: &str, id: u64, child: &str, out: &mut Vec
 /// Appends the digits of `number`, without a temporary string.
 pub fn push_decimal(number: u64, out: &mut Vec<u8>) {
     out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+}
+
+/// The limit on the ids in one parameter.
+pub const MAX_IDS: usize = 2000;
+
+/// Parses comma-separated ids.
+pub fn parse_ids(text: &str) -> Result<BTreeSet<u64>, InvalidInput> {
+    let mut ids = BTreeSet::new();
+    for id in text.split(',') {
+        ids.insert(
+            parse_id(id.trim())
+                .ok_or_else(|| InvalidInput::new("ids", "must be ids of decimal digits, separated by commas"))?,
+        );
+        if ids.len() > MAX_IDS {
+            return Err(InvalidInput::new("ids", format!("has more than {MAX_IDS} ids")));
+        }
+    }
+    Ok(ids)
 }
 
 #[cfg(test)]

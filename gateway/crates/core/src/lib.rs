@@ -65,6 +65,7 @@ pub mod gate;
 pub mod history;
 pub mod history_query;
 pub mod measurements;
+pub mod metrics;
 pub mod mixed_batch;
 pub mod operations;
 pub mod output_powers;
@@ -84,6 +85,8 @@ pub mod site;
 pub mod subscriptions;
 pub mod value_deletion;
 pub mod value_preview;
+
+pub use self::metrics::METRICS;
 
 /// The state of the application. It dereferences to [`SharedState`].
 pub struct App {

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use tidegate_base::message::Tenant;
+use tidegate_engine::output::kinds::TargetRight;
 use tidegate_engine::output::target_options::OutputTarget;
 use tidegate_engine::tables::may_read_table;
 use tidegate_server::access::{DEFAULT_TENANT, Principal, Role};
@@ -18,8 +19,14 @@ pub fn of_target(app: &App, tenant: &Tenant, name: &str, target: &OutputTarget, 
     let mut powers = Vec::new();
     let mut add =
         |action: &str, right| powers.push(Power { effect: format!("the output '{name}', which {action}"), right });
-    if target.is_stream_or_kafka() {
-        add("writes records", Right::Role(Role::TidegateStreamData));
+    for (action, right) in app.outputs.required_rights(tenant, target) {
+        let right = match right {
+            TargetRight::Role(name) => {
+                Right::Role(name.parse().expect("invariant: a kind of output names a known role"))
+            }
+            TargetRight::Publish(filter) => Right::Publish(filter),
+        };
+        add(action, right);
     }
     if target.is_uplink() {
         for role in UPLINK_ROLES {
@@ -33,11 +40,6 @@ pub fn of_target(app: &App, tenant: &Tenant, name: &str, target: &OutputTarget, 
         if tenant.as_str() == DEFAULT_TENANT && app.config.rollouts.accept_from.as_deref() == Some(name) {
             add("brings revisions", Right::Role(Role::TidegateOperator));
             add("lets another machine change the set-up", Right::Password(target.to_stored_json()));
-        }
-    }
-    if let Some(home_assistant) = target.home_assistant() {
-        for filter in home_assistant.publish_filters(app.outputs.gateway_ids(), tenant) {
-            add("has its own topics", Right::Publish(filter));
         }
     }
     if target.sets_values() {

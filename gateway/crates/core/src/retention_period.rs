@@ -2,7 +2,7 @@
 //! unless the configuration gives them a time of their own.
 //!
 //! A time that an operator has set overrides the configuration, which overrides the default. Only the default gives way
-//! when space runs low. `tidegate_admin::jobs::retention` does the deleting.
+//! when space runs low. `tidegate_maintenance::retention` does the deleting.
 
 use std::ops::Range;
 
@@ -14,7 +14,8 @@ use sqlx::SqlitePool;
 use tidegate_base::clock::Clock;
 use tidegate_base::config::{RetentionConfig, allowed_range};
 use tidegate_base::time::timestamps::{DAY_MS, HOUR_MS};
-use tidegate_engine::audit::{self, View};
+use tidegate_engine::audit;
+use tidegate_engine::audit::View;
 use tidegate_engine::writer::{WriteError, Writer};
 use tidegate_store::{Statement, StoreError, Value};
 use tokio::sync::Notify;

@@ -9,14 +9,19 @@
 
 pub mod alarms;
 mod binaries;
-pub mod device_data;
+mod device_data;
+mod device_registration;
 mod discovery;
 pub mod events;
-pub mod inventory;
+mod feature;
+mod inventory;
 pub mod measurements;
-pub mod mqtt;
-pub mod notifications;
+mod messaging_management;
+mod mqtt;
+mod notifications;
 pub mod operations;
 mod request;
-pub mod routes;
-pub mod uplink;
+mod routes;
+mod uplink;
+
+pub use self::feature::CumulocityFeature;

@@ -33,7 +33,7 @@ const CREATORS: Access = Access::AnyRole(&[Role::InventoryCreate, Role::Inventor
 const CONSUMERS: Access = Access::Credentials(&["consumer"]);
 
 /// The routes whose handlers take locks or change in-memory state.
-pub fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
+pub(crate) fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
     inventory_routes().chain(object_routes()).chain(subscription_routes())
 }
 
@@ -165,7 +165,7 @@ fn subscription_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
 }
 
 /// Fast paths for the most frequent of the [`stateless_routes`]. Their handlers authenticate, and check the role or owner.
-pub fn fast_routes(app: &Arc<App>) -> [FastRoute; 2] {
+pub(crate) fn fast_routes(app: &Arc<App>) -> [FastRoute; 2] {
     [
         FastRoute::post("/measurement/measurements", post_handlers::create::<Measurement>, app.clone()),
         FastRoute::post("/event/events", post_handlers::create::<Event>, app.clone()),
@@ -173,7 +173,7 @@ pub fn fast_routes(app: &Arc<App>) -> [FastRoute; 2] {
 }
 
 /// The routes whose handlers take no locks and change no in-memory state, and so need no task of their own.
-pub fn stateless_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
+pub(crate) fn stateless_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
     let resources = discovery::resource_paths().map(|path| route(path, get(Access::AnyUser, discovery::resource)));
     resources.chain([
         route(

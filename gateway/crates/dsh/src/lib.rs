@@ -6,17 +6,24 @@
 //! - [`DshState`], [`routes`] and [`mqtt`]: the Messaging API. [`access`]: its API clients, tokens and permissions.
 //! - [`streams`]: the registry. Each stream has its records in a [`log`], and its latest values in [`live`].
 //! - [`kafka`]: backs streams with an Apache Kafka cluster.
+//! - [`SETTINGS`], [`METRICS`] and [`output_kinds`]: what the crate declares.
 
 pub mod access;
 mod data_api;
 mod error;
-pub mod kafka;
+mod feature;
+mod kafka;
 mod limits;
-pub mod live;
-pub mod log;
-pub mod mqtt;
+mod live;
+mod log;
+mod metrics;
+mod mqtt;
+mod outputs;
 mod records;
-pub mod routes;
+mod routes;
+mod scrape;
+mod settings;
+mod status;
 pub mod streams;
 
 use std::ops::Deref;
@@ -28,6 +35,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::access::AccessControl;
 use self::error::Error;
+pub use self::feature::DshFeature;
 use self::streams::{Stream, StreamRegistry};
 
 /// Shared state of the DSH handlers.

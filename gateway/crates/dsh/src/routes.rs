@@ -15,7 +15,7 @@ use super::streams::handlers as streams;
 const MQTT_TOKEN: Access = Access::Credentials(&["mqttToken"]);
 
 /// All routes of the family.
-pub fn routes() -> Vec<HttpRoute<Arc<DshState>>> {
+pub(crate) fn routes() -> Vec<HttpRoute<Arc<DshState>>> {
     let messaging_api = vec![
         route(
             "/data/v0/single/{*topic}",

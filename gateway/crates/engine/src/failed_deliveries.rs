@@ -4,13 +4,13 @@
 
 use std::time::Duration;
 
-use tidegate_base::telemetry::messages_dropped;
 use tidegate_base::text::shorten;
 
 use crate::backlog::is_gap;
 use crate::dead_letters::ConsumerDeadLetters;
 use crate::delivery::Delivery;
 use crate::losses::LossReason;
+use crate::metrics;
 
 const MAX_REASON_CHARS: usize = 300;
 /// When a message is sent again that could not become a dead letter.
@@ -99,7 +99,9 @@ impl FailurePolicy {
                 }
             }
             None => {
-                messages_dropped(if loss == LossReason::TooLarge { "too_large" } else { "rejected" }).increment(1);
+                metrics::MESSAGES_DROPPED
+                    .of(if loss == LossReason::TooLarge { "too_large" } else { "rejected" })
+                    .increment(1);
                 connection.record_loss(loss);
             }
         }

@@ -14,7 +14,6 @@ use tidegate_base::net::backoff::{ExponentialBackoff, equal_jitter};
 use tidegate_base::process::fault_points;
 use tidegate_base::process::supervisor::supervised;
 use tidegate_base::random::random_fraction;
-use tidegate_base::telemetry::{CORRUPT_REASON, messages_dropped};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -25,6 +24,7 @@ use super::losses::LossReason;
 use super::pipeline::Pipeline;
 use super::routing_table::RoutingTable;
 use super::writer::{WriteError, Writer};
+use crate::metrics;
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before the first attempt. It doubles after each attempt that releases nothing.
@@ -84,7 +84,7 @@ impl HeldRetrier {
                 deleted.iter().map(|holder| holder.subscription).partition(|id| *id == UNREADABLE_SUBSCRIPTION);
             if !corrupt.is_empty() {
                 tracing::error!(%tenant, topic = %topic.key().name, "dropping corrupt held messages; check the disk");
-                let count = drop_held(&self.writer, &topic, &corrupt, CORRUPT_REASON).await.unwrap_or(0);
+                let count = drop_held(&self.writer, &topic, &corrupt, metrics::CORRUPT_REASON).await.unwrap_or(0);
                 self.topics.record_queue_loss(topic.key(), LossReason::Unreadable, count);
             }
             // The writer has logged any error. The next scan tries again.
@@ -137,7 +137,9 @@ impl HeldRetrier {
                 }
                 Some(ExcessHeld::Lost(ids)) => {
                     self.writer.replace_held(topic.clone(), &ids, Vec::new()).await?;
-                    messages_dropped("plugin_fault").increment((ids.len() * topic.active_consumer_count()) as u64);
+                    metrics::MESSAGES_DROPPED
+                        .of("plugin_fault")
+                        .increment((ids.len() * topic.active_consumer_count()) as u64);
                     self.topics.record_queue_loss(topic.key(), LossReason::PluginFault, ids.len() as u64);
                 }
             }
@@ -155,7 +157,7 @@ pub async fn drop_held(
 ) -> Result<u64, WriteError> {
     let mut total = 0;
     let mut count_dropped = |count: u64| {
-        messages_dropped(reason).increment(count * topic.active_consumer_count() as u64);
+        metrics::MESSAGES_DROPPED.of(reason).increment(count * topic.active_consumer_count() as u64);
         total += count;
     };
     for &subscription in subscriptions {

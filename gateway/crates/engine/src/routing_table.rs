@@ -15,6 +15,7 @@ use super::backlog::{QueueOrigin, TopicKey, TopicRegistry};
 use super::canary::ActiveCanary;
 use super::consumer::slot_of;
 use super::plugin_state::StateTable;
+use super::protocol_subscription::ProtocolSubscription;
 use super::subscription_extension::{
     CanaryRollback, CanarySpec, OnFault, PluginPosition, PluginRef, SubscriptionExtension,
 };
@@ -40,9 +41,20 @@ pub struct SubscriptionRoute {
     pub metadata: Option<PluginInstance>,
     /// Replaces one of the plugins for a share of the sources.
     pub canary: Option<ActiveCanary>,
+    /// Set if a protocol family defines the subscription. No other subscription then feeds its topic.
+    pub protocol: Option<Arc<dyn ProtocolSubscription>>,
 }
 
 impl SubscriptionRoute {
+    /// The name by which users refer to the subscription, or to the output that it belongs to.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        match &self.protocol {
+            Some(subscription) => subscription.name(),
+            None => self.topic.owning_output().unwrap_or(&self.topic.name),
+        }
+    }
+
     /// The route's plugins of one world, in order.
     #[must_use]
     pub fn instances(&self, world: World) -> &[PluginInstance] {
@@ -173,6 +185,7 @@ impl SubscriptionRoute {
             transforms: self.transforms.clone(),
             metadata: self.metadata.clone(),
             canary: None,
+            protocol: self.protocol.clone(),
         }
     }
 
@@ -237,6 +250,8 @@ struct TenantRoutes {
     by_id: BTreeMap<u64, Arc<SubscriptionRoute>>,
     /// Number of subscriptions that request gap messages, by topic.
     gap_requests: FastHashMap<Arc<TopicKey>, usize>,
+    /// The subscriptions that protocol families define, by their own topics.
+    topic_owners: FastHashMap<Arc<TopicKey>, Arc<dyn ProtocolSubscription>>,
     /// The state of plugins, by subscription.
     states: BTreeMap<u64, Arc<SubscriptionState>>,
 }
@@ -389,6 +404,7 @@ impl RoutingTable {
                 transforms,
                 metadata: None,
                 canary: None,
+                protocol: None,
             })
         });
     }
@@ -443,6 +459,20 @@ impl RoutingTable {
         routes.filter(|route| *route.topic == *topic).flat_map(|route| &route.extension.transforms).cloned().collect()
     }
 
+    /// The subscription of a protocol family whose own topic this is.
+    #[must_use]
+    pub fn topic_owner(&self, topic: &TopicKey) -> Option<Arc<dyn ProtocolSubscription>> {
+        self.read().get(&topic.tenant)?.topic_owners.get(topic).cloned()
+    }
+
+    /// The topic that belongs to the [`ProtocolSubscription`] with this name.
+    #[must_use]
+    pub fn topic_owned_by(&self, tenant: &Tenant, name: &str) -> Option<Arc<TopicKey>> {
+        let tenants = self.read();
+        let (topic, _) = tenants.get(tenant)?.topic_owners.iter().find(|(_, owner)| owner.name() == name)?;
+        Some(topic.clone())
+    }
+
     /// Whether a subscription feeds this topic.
     #[must_use]
     pub fn has_route_to(&self, topic: &TopicKey) -> bool {
@@ -466,11 +496,15 @@ impl TenantRoutes {
         if let Some(state) = self.states.get(&route.id) {
             state.follow_route(&route);
         }
+        if let Some(subscription) = &route.protocol {
+            self.topic_owners.insert(route.topic.clone(), subscription.clone());
+        }
         self.by_id.insert(route.id, route);
     }
 
     fn remove(&mut self, id: u64) -> bool {
         let Some(route) = self.by_id.remove(&id) else { return false };
+        self.topic_owners.remove(&route.topic);
         if route.requests_gap_messages()
             && let Some(count) = self.gap_requests.get_mut(&route.topic)
         {
@@ -500,6 +534,7 @@ pub(super) mod tests {
             transforms: Vec::new(),
             metadata: None,
             canary: None,
+            protocol: None,
         }
     }
 

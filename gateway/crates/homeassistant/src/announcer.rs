@@ -8,22 +8,23 @@ use tidegate_client::failure::{ClientFailure, ClientFailureKind};
 use tidegate_client::mqtt::Reconnection;
 use tidegate_core::error::ApiError;
 use tidegate_engine::output::Output;
-use tidegate_engine::output::kinds::home_assistant::{HomeAssistantConfig, PendingWithdrawal};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use crate::HomeAssistantContext;
+use crate::gateway_ids::PendingWithdrawal;
 use crate::inbox::{Inbox, Issuer};
+use crate::kind::HomeAssistantConfig;
 use crate::ledger::Ledger;
 use crate::link::Link;
 use crate::record::{Destination, Record};
 use crate::snapshot::{Snapshot, SnapshotReader};
 use crate::topics::Topics;
+use tidegate_feature::Gateway;
 
 /// The pause after publishing changed values, which bounds the messages for a device that reports many times a second.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) struct Announcer<'a> {
-    pub(crate) context: &'a HomeAssistantContext,
+    pub(crate) gateway: &'a Gateway,
     pub(crate) destination: &'a Destination,
     pub(crate) record: &'a mut Record,
     pub(crate) job: Job<'a>,
@@ -38,9 +39,9 @@ pub(crate) enum Job<'a> {
 impl Announcer<'_> {
     /// Reconnects after each failure. Returns only if there is no output, once everything is withdrawn.
     pub(crate) async fn run(&mut self) {
-        let HomeAssistantContext { app, commands, .. } = self.context;
+        let Gateway { core: app, commands, .. } = self.gateway;
         let target = self.record.target.clone();
-        let Some(config) = target.home_assistant() else { return };
+        let Some(config) = target.destination_as::<HomeAssistantConfig>() else { return };
         let tenant = Tenant::from(self.destination.tenant.as_str());
         let name = match self.job {
             Job::Announce(output) => output.consumer.to_string(),
@@ -70,8 +71,8 @@ impl Announcer<'_> {
         topics: &Topics,
         inbox: &Arc<Inbox>,
     ) -> Result<(), ClientFailure> {
-        let (context, destination) = (self.context, self.destination);
-        let app = &context.app;
+        let (gateway, destination) = (self.gateway, self.destination);
+        let app = &gateway.core;
         let is_announcing = matches!(self.job, Job::Announce(_));
         let mut link = Link::open(app, tenant, (config, topics), inbox, is_announcing).await?;
         let mut ledger = Ledger::new(link.withdrawal_grace());
@@ -82,7 +83,7 @@ impl Announcer<'_> {
             let mut snapshot = Snapshot::default();
             if is_announcing {
                 let published = ledger.published(&self.record.topics);
-                let reader = SnapshotReader { context, tenant, config, topics, published };
+                let reader = SnapshotReader { gateway, tenant, config, topics, published };
                 snapshot = link.serve_during(reader.read()).await?.map_err(|error| to_failure(&error))?;
             }
             inbox.set_targets(std::mem::take(&mut snapshot.commands));
@@ -102,7 +103,7 @@ impl Announcer<'_> {
             drop(changes);
             while let Ok(changed) = link.serve_during(timeout_at(due, watcher.next())).await? {
                 let published = ledger.published(&self.record.topics);
-                let reader = SnapshotReader { context, tenant, config, topics, published };
+                let reader = SnapshotReader { gateway, tenant, config, topics, published };
                 let wanted = link.serve_during(reader.read_changed(&snapshot, &changed)).await?;
                 let updates = ledger.updates(wanted.map_err(|error| to_failure(&error))?, Instant::now());
                 link.publish(&updates).await?;
@@ -121,7 +122,7 @@ impl Announcer<'_> {
             Job::Withdraw(withdrawal) => &withdrawal.status,
         };
         match problem {
-            Some(reason) => status.record_failure(reason, self.context.app.clock.now_ms()),
+            Some(reason) => status.record_failure(reason, self.gateway.core.clock.now_ms()),
             None => status.clear(),
         };
     }

@@ -15,12 +15,13 @@
 //! - The gateway's status is the last message of a connection's first pass. So Home Assistant never takes the retained
 //!   states of an earlier connection for current ones.
 //! - A command is executed only if it is live: not retained, not repeated, and not delayed by a queue.
-//!
-//! The fields of the output are in `engine/output/kinds/home_assistant/`.
 
 mod announcer;
 mod entity;
+mod feature;
+mod gateway_ids;
 mod inbox;
+mod kind;
 mod ledger;
 mod link;
 mod outputs;
@@ -28,23 +29,4 @@ mod record;
 mod snapshot;
 mod topics;
 
-use std::sync::Arc;
-
-use tidegate_core::App;
-use tidegate_input::Inputs;
-use tidegate_input::command::Commands;
-use tidegate_rules::runtime::Rules;
-
-pub use self::outputs::HomeAssistantOutputs;
-
-/// The parts of the gateway that the outputs use.
-pub struct HomeAssistantContext {
-    /// The devices, the outputs and the broker.
-    pub app: Arc<App>,
-    /// The inputs, which list each device's settable values.
-    pub inputs: Arc<Inputs>,
-    /// Creates the commands that Home Assistant requests.
-    pub commands: Arc<Commands>,
-    /// The rules, whose `store` actions define the computed values.
-    pub rules: Arc<Rules>,
-}
+pub use self::feature::HomeAssistantFeature;

@@ -10,10 +10,10 @@ use tidegate_client::failure::{ClientFailure, ClientFailureKind};
 use tidegate_client::mqtt::broker_uri::{BrokerLogin, BrokerProtocolVersion};
 use tidegate_client::mqtt::{ClientOptions, MqttClient, RemoteFilter, RemoteMessage, RemotePacket, RetainForwardRule};
 use tidegate_core::App;
-use tidegate_engine::output::kinds::home_assistant::HomeAssistantConfig;
 use tokio::time::{sleep, timeout};
 
 use crate::inbox::{Inbox, MAX_PAYLOAD_BYTES};
+use crate::kind::HomeAssistantConfig;
 use crate::topics::{OFFLINE, Publication, Topics, stable_hash};
 
 /// At the gateway's own broker, a large change is spread out, so that it does not overflow a subscriber's queue.
@@ -60,7 +60,7 @@ impl Link {
     ) -> Result<Self, ClientFailure> {
         let will_topic = is_announcing.then(|| topics.status());
         let mut subscriptions = vec![(BIRTH_SUBSCRIPTION, topics.birth())];
-        if is_announcing && config.sets_values() {
+        if is_announcing && config.sets_values_of(|_| true) {
             subscriptions.push((COMMAND_SUBSCRIPTION, topics.command_filter()));
         }
         let Some(login) = config.login(will_topic.as_deref().map(|topic| (topic, OFFLINE))) else {

@@ -43,7 +43,7 @@ impl Record {
         let sql = "SELECT destination, target, topics FROM home_assistant_topics";
         let rows: Vec<(String, String, String)> = sqlx::query_as(sql).fetch_all(&app.store).await?;
         let parse = |(destination, text, topics): (String, String, String)| {
-            let target = OutputTarget::parse(&text, &JsonLimits::default()).ok()?;
+            let target = OutputTarget::parse(app.outputs.kinds(), &text, &JsonLimits::default()).ok()?;
             let topics: BTreeSet<String> = serde_json::from_str(&topics).ok()?;
             let record = Self { target, topics: topics.clone(), stored: Some((text, topics)) };
             Some((serde_json::from_str(&destination).ok()?, record))

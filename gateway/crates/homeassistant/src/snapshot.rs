@@ -13,16 +13,16 @@ use tidegate_core::devices::listing::{self, DeviceEntry, DeviceFilter};
 use tidegate_core::devices::status::{self, DeviceStatus};
 use tidegate_core::error::ApiError;
 use tidegate_core::paging::PageRequest;
-use tidegate_engine::output::kinds::home_assistant::HomeAssistantConfig;
 use tidegate_input::DiscoveryFormat;
 use tidegate_plugin::Settable;
 use tidegate_rules::spec::{ValueRef, Write};
 use tidegate_server::access::{Role, Roles};
 use tidegate_server::http::caller::Caller;
 
-use crate::HomeAssistantContext;
 use crate::entity::Entity;
+use crate::kind::HomeAssistantConfig;
 use crate::topics::{ONLINE, Publication, Topics};
+use tidegate_feature::Gateway;
 
 const MAX_DEVICES: usize = 1000;
 pub(crate) const MAX_ENTITIES: usize = 2000;
@@ -97,7 +97,7 @@ struct RenderedEntity {
 }
 
 pub(crate) struct SnapshotReader<'a> {
-    pub(crate) context: &'a HomeAssistantContext,
+    pub(crate) gateway: &'a Gateway,
     pub(crate) tenant: &'a Tenant,
     pub(crate) config: &'a HomeAssistantConfig,
     pub(crate) topics: &'a Topics,
@@ -107,7 +107,7 @@ pub(crate) struct SnapshotReader<'a> {
 
 impl SnapshotReader<'_> {
     pub(crate) async fn read(&self) -> Result<Snapshot, ApiError> {
-        let app = &self.context.app;
+        let app = &self.gateway.core;
         let mut snapshot = Snapshot::default();
         let computed = self.computed_values();
         let devices = self.list_devices(&computed, &mut snapshot).await?;
@@ -143,7 +143,7 @@ impl SnapshotReader<'_> {
         caller.principal.roles = Roles::from_iter([Role::MeasurementRead]);
         let mut candidates = Candidates::default();
         for page in devices.chunks(DEVICES_PER_READ) {
-            for device in status::load(&self.context.app, &caller, page.to_vec()).await? {
+            for device in status::load(&self.gateway.core, &caller, page.to_vec()).await? {
                 self.add_device(&device, computed, &mut candidates, snapshot).await?;
             }
         }
@@ -152,7 +152,7 @@ impl SnapshotReader<'_> {
     }
 
     async fn list_devices(&self, computed: &[ValueRef], snapshot: &mut Snapshot) -> Result<Vec<DeviceEntry>, ApiError> {
-        let app = &self.context.app;
+        let app = &self.gateway.core;
         let mut listed = BTreeSet::new();
         for address in self.config.devices.iter().flatten() {
             listed.extend(address::candidates(app, self.tenant, address).await?);
@@ -178,14 +178,14 @@ impl SnapshotReader<'_> {
     fn is_device_announced(&self, device: u64) -> bool {
         let has_availability = |address: &str| self.published.contains(self.topics.state(address, ONLINE).as_str());
         let mut is_announced = has_availability(&format!("id:{device}"));
-        self.context.app.inventory.for_each_external_id(device, |address| is_announced |= has_availability(address));
+        self.gateway.core.inventory.for_each_external_id(device, |address| is_announced |= has_availability(address));
         is_announced
     }
 
     /// Home Assistant already has such a device, unless the user has listed it.
     fn has_announced_itself(&self, device: u64) -> bool {
         let has_identity =
-            |format: &DiscoveryFormat| format.identity_of(&self.context.app, self.tenant, device).is_some();
+            |format: &DiscoveryFormat| format.identity_of(&self.gateway.core, self.tenant, device).is_some();
         // Home Assistant does not read Sparkplug.
         let mut formats = DiscoveryFormat::ALL.iter().filter(|format| **format != DiscoveryFormat::Sparkplug);
         self.config.devices.is_none() && formats.any(has_identity)
@@ -193,7 +193,7 @@ impl SnapshotReader<'_> {
 
     fn computed_values(&self) -> Vec<ValueRef> {
         let mut targets = Vec::new();
-        for rule in self.context.rules.compiled(self.tenant) {
+        for rule in self.gateway.rules.compiled(self.tenant) {
             for (_, write) in rule.writes() {
                 if let Write::Store(target) = write {
                     targets.push(target.clone());
@@ -209,7 +209,7 @@ impl SnapshotReader<'_> {
 
     fn is_address_of(&self, address: &str, device: u64) -> bool {
         address.strip_prefix("id:").is_some_and(|id| id.parse() == Ok(device))
-            || self.context.app.inventory.has_address(self.tenant, device, address)
+            || self.gateway.core.inventory.has_address(self.tenant, device, address)
     }
 
     async fn add_device(
@@ -223,7 +223,7 @@ impl SnapshotReader<'_> {
         let mut routes = Vec::new();
         // Only the address counts, because a device can give itself further external ids.
         if self.config.sets_values_of(|address| address == device.address || address == format!("id:{}", device.id)) {
-            let shown = self.context.inputs.shown_settables(self.tenant, device.id).await?;
+            let shown = self.gateway.inputs.shown_settables(self.tenant, device.id).await?;
             routes = shown.into_iter().map(|shown| shown.route).collect();
         }
         let mut values = BTreeMap::<String, (Option<_>, Option<_>)>::new();

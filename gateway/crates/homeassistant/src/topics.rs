@@ -3,7 +3,8 @@
 use std::fmt::Write as _;
 
 use siphasher::sip::SipHasher13;
-use tidegate_engine::output::kinds::home_assistant::STATE_PREFIX;
+
+use crate::gateway_ids::STATE_PREFIX;
 
 pub(crate) const ONLINE: &str = "online";
 pub(crate) const OFFLINE: &str = "offline";

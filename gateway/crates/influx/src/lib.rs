@@ -14,16 +14,19 @@
 mod access;
 mod catalog;
 mod error;
+mod feature;
 pub mod import;
 pub mod line_protocol;
 mod login;
 mod point;
 mod query;
 pub mod routes;
+mod settings;
 mod state;
 mod write;
 
 /// For the import, which reads and sends InfluxQL.
 pub use tidegate_influxql as influxql;
 
-pub use self::state::InfluxApp;
+pub use self::feature::InfluxFeature;
+use self::state::InfluxApp;

@@ -1,7 +1,7 @@
 //! The inputs of all tenants: loads them, and connects them to their sources. `edits.rs` changes them.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use futures_util::future::{LocalBoxFuture, join_all};
 use parking_lot::{Mutex, RwLock};
@@ -16,7 +16,6 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::command::link::site_queue::SiteDirectory;
 use super::command::served_devices::{Invalidation, ServedDevices};
 use super::context::InputContext;
 use super::discovery::budget::CatalogBudget;
@@ -43,8 +42,6 @@ struct SourceTask {
 pub struct Inputs {
     /// The parts of the gateway that all inputs use.
     pub context: Arc<InputContext>,
-    /// Routes the commands for the devices of sites. Set at startup.
-    pub sites: OnceLock<Arc<dyn SiteDirectory>>,
     pub(super) served: Arc<ServedDevices>,
     pub(super) origins: Arc<ValueOrigins>,
     pub(super) budget: Arc<InputBudget>,
@@ -72,7 +69,6 @@ impl Inputs {
                 served: Arc::new(ServedDevices::load(&context.app.store).await?),
                 origins: Arc::new(ValueOrigins::load(context.clone()).await?),
                 context,
-                sites: OnceLock::new(),
                 by_tenant: RwLock::default(),
                 source_tasks: Mutex::default(),
                 change_locks: KeyedLocks::new(),

@@ -7,6 +7,7 @@ use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use serde_json::{Value, json};
 use tidegate_base::json::InvalidInput;
+use tidegate_core::error::ApiError;
 use tidegate_server::http::problem::{Problem, ProblemKind as Common};
 
 const ERROR_TYPE_PREFIX: &str = "https://uri.etsi.org/ngsi-ld/errors/";
@@ -70,12 +71,25 @@ pub struct Error {
     status: StatusCode,
     detail: Cow<'static, str>,
     header: Option<(&'static str, &'static str)>,
+    /// Set if the error concerns one field.
+    invalid: Option<Box<InvalidInput>>,
 }
 
 impl Error {
     /// `detail` should name the cause and the fix.
     pub(crate) fn new(kind: ErrorKind, detail: impl Into<Cow<'static, str>>) -> Self {
-        Self { kind, status: kind.status(), detail: detail.into(), header: None }
+        Self { kind, status: kind.status(), detail: detail.into(), header: None, invalid: None }
+    }
+
+    /// Creates an error about one field.
+    pub(crate) fn in_field(kind: ErrorKind, invalid: InvalidInput) -> Self {
+        let detail = invalid.to_string();
+        Self { invalid: Some(Box::new(invalid)), ..Self::new(kind, detail) }
+    }
+
+    /// The error with its field, which is empty if it concerns no single field.
+    pub(crate) fn into_invalid_input(self) -> InvalidInput {
+        self.invalid.map_or_else(|| InvalidInput::new("", self.detail), |invalid| *invalid)
     }
 
     /// Creates an [`ErrorKind::BadRequestData`] error.
@@ -108,10 +122,17 @@ impl Error {
     }
 }
 
+/// For the site file, whose errors have the gateway's own format.
+impl From<Error> for ApiError {
+    fn from(error: Error) -> Self {
+        Self::new(error.status, "ngsi-ld/Refused", error.detail)
+    }
+}
+
 impl From<InvalidInput> for Error {
     fn from(invalid: InvalidInput) -> Self {
         let kind = if invalid.is_unreadable { ErrorKind::InvalidRequest } else { ErrorKind::BadRequestData };
-        Self::new(kind, invalid.to_string())
+        Self::in_field(kind, invalid)
     }
 }
 
@@ -122,7 +143,7 @@ impl From<Problem> for Error {
             _ if kind.status().is_server_error() => (ErrorKind::InternalError, kind.status()),
             _ => (ErrorKind::InvalidRequest, kind.status()),
         };
-        Self { kind: ngsi_kind, status, detail: message, header }
+        Self { kind: ngsi_kind, status, detail: message, header, invalid: None }
     }
 }
 

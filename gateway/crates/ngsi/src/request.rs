@@ -10,7 +10,7 @@ use hyper::header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, LINK};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode};
 use serde_json::Value;
-use tidegate_base::config::{Config, NgsiAuth};
+use tidegate_base::config::Config;
 use tidegate_base::json::{JsonFields, JsonLimits, count_plain_fields};
 use tidegate_base::message::Tenant;
 use tidegate_server::access::{DEFAULT_TENANT, Principal, Role};
@@ -25,6 +25,7 @@ use super::subscriptions::endpoint::MediaType;
 use super::subscriptions::notifier::context_link;
 use super::tenants::{self, TENANT_HEADER, header_value};
 use super::visibility::EntityVisibility;
+use crate::settings::{NgsiAuth, NgsiConfig};
 
 /// The relation type of a `Link` header that names a context.
 const CONTEXT_LINK_REL: &str = "http://www.w3.org/ns/json-ld#context";
@@ -47,7 +48,7 @@ pub(crate) struct NgsiCaller {
 
 /// Whether the configuration opens the API to anyone.
 pub(crate) fn needs_no_login(config: &Config) -> bool {
-    config.ngsi.auth == NgsiAuth::None
+    config.section::<NgsiConfig>().auth == NgsiAuth::None
 }
 
 impl FromRequestParts<Arc<NgsiApp>> for NgsiCaller {

@@ -19,7 +19,7 @@ const READERS: Access = Access::AnyRoleUnless(needs_no_login, &[Role::InventoryR
 const WRITERS: Access = Access::AnyRoleUnless(needs_no_login, &[WRITE_ROLE]);
 
 /// All NGSI-LD routes. Their handlers take locks or change in-memory state, so they must run to completion.
-pub fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<NgsiApp>>> {
+pub(crate) fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<NgsiApp>>> {
     let collection = get(READERS, entities::list).post(WRITERS, entities::create).delete(WRITERS, purge);
     let entity = get(READERS, entities::get)
         .put(WRITERS, entities::replace)

@@ -2,7 +2,6 @@
 //! tenant.
 
 use std::collections::HashSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
@@ -10,11 +9,12 @@ use sqlx::SqlitePool;
 use tidegate_base::message::Tenant;
 use tidegate_engine::writer::{BackgroundJobError, Writer};
 use tidegate_server::access::DEFAULT_TENANT;
+use tidegate_server::access::accounts::RemovedTenant;
 use tidegate_store::{Statement, Value};
 
-use super::entities::EntityStore;
 use super::error::{Error, ErrorKind};
-use super::subscriptions::index::NgsiSubscriptionIndex;
+use crate::NgsiApp;
+use crate::subscriptions::is_notification_queue;
 
 /// Names the tenant in requests, responses and notifications.
 pub const TENANT_HEADER: &str = "NGSILD-Tenant";
@@ -60,47 +60,35 @@ impl HeaderTenants {
     }
 }
 
-/// The NGSI-LD data of all tenants, so that it can be deleted when a tenant is removed.
-pub struct NgsiTenantData {
-    pub(super) entities: Arc<EntityStore>,
-    pub(super) subscriptions: Arc<NgsiSubscriptionIndex>,
-    store: SqlitePool,
-    writer: Writer,
+/// Deletes the queues of a removed tenant's subscriptions, and with `purge` its entities, subscriptions and contexts.
+pub(crate) async fn clean_up(app: &NgsiApp, tenant: &RemovedTenant) -> Result<(), BackgroundJobError> {
+    for queue in app.topics.statistics(Some(&tenant.name)).iter().filter(|queue| is_notification_queue(&queue.key)) {
+        for consumer in &queue.consumers {
+            app.writer.unsubscribe(queue.key.clone(), &consumer.name).await?;
+        }
+    }
+    if tenant.purge { purge(app, &tenant.name).await } else { Ok(()) }
 }
 
-impl NgsiTenantData {
-    /// Creates an empty entity cache and subscription index.
-    #[must_use]
-    pub fn new(store: SqlitePool, writer: Writer) -> Self {
-        let entities = Arc::new(EntityStore::new(store.clone()));
-        Self { entities, subscriptions: Arc::default(), store, writer }
-    }
-
-    /// Deletes the entities, subscriptions and contexts of a tenant. The subscriptions' topics are deleted separately,
-    /// along with the tenant's other topics.
-    ///
-    /// # Errors
-    /// If the deletion cannot be finished now.
-    pub async fn purge(&self, tenant: &Tenant) -> Result<(), BackgroundJobError> {
-        let sql = "SELECT EXISTS (SELECT 1 FROM ngsi_type WHERE tenant = ?1)
+async fn purge(app: &NgsiApp, tenant: &Tenant) -> Result<(), BackgroundJobError> {
+    let sql = "SELECT EXISTS (SELECT 1 FROM ngsi_type WHERE tenant = ?1)
                      OR EXISTS (SELECT 1 FROM ngsi_entity WHERE tenant = ?1)
                      OR EXISTS (SELECT 1 FROM ngsi_subscription WHERE tenant = ?1)
                      OR EXISTS (SELECT 1 FROM ngsi_context WHERE tenant = ?1)";
-        if !sqlx::query_scalar(sql).bind(tenant.as_str()).fetch_one(&self.store).await? {
-            return Ok(());
-        }
-        self.subscriptions.remove_all(tenant);
-        while self.entities.delete_batch(tenant, &self.writer).await? {
-            tokio::time::sleep(DELETE_BATCH_DELAY).await;
-        }
-        let sql = [
-            "DELETE FROM ngsi_subscription WHERE tenant = ?",
-            "DELETE FROM ngsi_context WHERE tenant = ?",
-            "DELETE FROM ngsi_type WHERE tenant = ?",
-        ];
-        let statement = |sql| Statement { sql, values: vec![Value::Text(tenant.to_string())] };
-        Ok(self.writer.delete_rows(sql.map(statement).into()).await?)
+    if !sqlx::query_scalar(sql).bind(tenant.as_str()).fetch_one(&app.store).await? {
+        return Ok(());
     }
+    app.subscriptions.remove_all(tenant);
+    while app.entities.delete_batch(tenant, &app.writer).await? {
+        tokio::time::sleep(DELETE_BATCH_DELAY).await;
+    }
+    let sql = [
+        "DELETE FROM ngsi_subscription WHERE tenant = ?",
+        "DELETE FROM ngsi_context WHERE tenant = ?",
+        "DELETE FROM ngsi_type WHERE tenant = ?",
+    ];
+    let statement = |sql| Statement { sql, values: vec![Value::Text(tenant.to_string())] };
+    Ok(app.writer.delete_rows(sql.map(statement).into()).await?)
 }
 
 /// Returns the tenant that a header names when authentication is off.

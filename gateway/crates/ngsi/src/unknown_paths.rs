@@ -31,7 +31,7 @@ const UNSUPPORTED: [(&str, &str); 6] = [
 ];
 
 /// The response to a request that matched no route. `None` if the path is not below `/ngsi-ld`.
-pub fn response(path: &str, headers: &HeaderMap) -> Option<Response> {
+pub(crate) fn response(path: &str, headers: &HeaderMap) -> Option<Response> {
     let rest = path.strip_prefix("/ngsi-ld").filter(|rest| rest.is_empty() || rest.starts_with('/'))?;
     let resource = rest.strip_prefix("/v1/").and_then(|rest| rest.split('/').next());
     let error = match UNSUPPORTED.into_iter().find(|(name, _)| Some(*name) == resource) {

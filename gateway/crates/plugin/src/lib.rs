@@ -31,10 +31,12 @@ mod host;
 pub mod loading;
 mod manager;
 mod memory;
+mod metrics;
 pub mod model;
 mod recent_logs;
 mod replay_instances;
 mod sandbox;
+mod scrape;
 mod scripts;
 mod settings_error;
 mod state_store;
@@ -77,6 +79,7 @@ pub use self::memory::budget::MemoryBudget;
 pub use self::memory::plan::MemoryPlan;
 pub use self::memory::report::{MemoryOwner, MemoryRefusal, MemoryShortage, MemoryUsage, ShortageEffect};
 pub use self::memory::state_account::{StateAccount, StateKind};
+pub use self::metrics::METRICS;
 pub use self::model::announcement::{
     AnnouncedCommand, AnnouncedDevice, AnnouncedEntity, AnnouncedValue, Announcement, AvailabilityMode, Binding,
     EntityAvailability, TopicBinding, UnusableEntity,
@@ -90,6 +93,7 @@ pub use self::recent_logs::{LogEntry, RecentLog};
 pub use self::replay_instances::ReplayInstances;
 pub use self::sandbox::instance_cache::StatefulLoan;
 pub use self::sandbox::limits::PluginLimits;
+pub use self::scrape::observe_metrics;
 pub use self::scripts::module::ScriptModule;
 pub use self::scripts::position::ScriptPosition;
 pub use self::state_store::{KeyWrite, STATE_IN_INSTANCE, StateStore, StateWrites};

@@ -10,7 +10,10 @@
 //! - [`trial`]: tries a rule on stored history or on a CSV file.
 
 mod logic;
+mod metrics;
 pub mod runtime;
 mod schedule;
 pub mod spec;
 pub mod trial;
+
+pub use self::metrics::METRICS;

@@ -10,4 +10,7 @@
 
 pub mod access;
 pub mod http;
+pub mod metrics;
 pub mod mqtt;
+
+pub use self::metrics::METRICS;

@@ -39,7 +39,7 @@ struct ConsistencyRule {
 const RULES: [ConsistencyRule; 33] = [
     ConsistencyRule {
         since_migration: 1,
-        violation: "a consumer without its topic",
+        violation: "a consumer without its queue",
         query: "SELECT name || ' (row ' || id || ')' FROM consumer WHERE topic NOT IN (SELECT id FROM topic)",
     },
     ConsistencyRule {

@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. A released migration must never change, because databases record its checksum.
-const FILES: [(&str, &str); 89] = files![
+const FILES: [(&str, &str); 90] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -104,6 +104,7 @@ const FILES: [(&str, &str); 89] = files![
     "0088_vacated_addresses",
     "0089_kept_tables",
     "0090_literal_braces",
+    "0091_dead_letter_field",
 ];
 
 /// Every schema version, oldest first, with its SQL embedded in the binary.
@@ -185,12 +186,38 @@ mod tests {
         }
     }
 
+    #[test]
+    fn stored_outputs_lose_the_former_field_for_dead_letters() {
+        let database = rusqlite::Connection::open_in_memory().unwrap();
+        let cases = [
+            (r#"{"deadLetters":false,"uri":"http://h/"}"#, r#"{"uri":"http://h/"}"#),
+            (r#"{"deadLetters":null,"uri":"http://h/"}"#, r#"{"uri":"http://h/"}"#),
+            (r#"{"headers":{"deadLetters":"a"}}"#, r#"{"headers":{"deadLetters":"a"}}"#),
+            ("{damaged", "{damaged"),
+        ];
+        let insert = "INSERT INTO push(id, tenant, topic, non_persistent, consumer, created, target)
+                      VALUES (?1, 't', 'q', 0, ?1, 0, ?2)";
+        for (name, sql) in FILES {
+            if name == "0091_dead_letter_field" {
+                for (id, (before, _)) in (1..).zip(cases) {
+                    database.execute(insert, (id, before)).unwrap();
+                }
+            }
+            database.execute_batch(sql).unwrap();
+        }
+        for (id, (_, after)) in (1..).zip(cases) {
+            let target =
+                database.query_row("SELECT target FROM push WHERE id = ?", [id], |row| row.get::<_, String>(0));
+            assert_eq!(target.unwrap(), after);
+        }
+    }
+
     fn hex(bytes: &[u8]) -> String {
         bytes.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const RELEASED: [(i64, &str); 89] = [
+    const RELEASED: [(i64, &str); 90] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -280,5 +307,6 @@ mod tests {
         (88, "d8424757f81e"),
         (89, "8f7ef9f5d0e9"),
         (90, "d113a0740481"),
+        (91, "65781bc8e6a7"),
     ];
 }

@@ -612,6 +612,14 @@ pub(crate) fn has_status(error: &anyhow::Error, status: StatusCode) -> bool {
     error.downcast_ref().and_then(Error::status) == Some(status)
 }
 
+/// Turns the status 404 into `None`.
+pub(crate) fn if_found<T>(response: Result<T, impl Into<anyhow::Error>>) -> anyhow::Result<Option<T>> {
+    match response.map_err(Into::<anyhow::Error>::into) {
+        Err(error) if has_status(&error, StatusCode::NOT_FOUND) => Ok(None),
+        response => response.map(Some),
+    }
+}
+
 /// Reads a response into its type. The client returns plain JSON, so that `--json` can print unknown fields.
 pub(crate) fn decode<T: DeserializeOwned>(response: &Value) -> anyhow::Result<T> {
     T::deserialize(response).context("cannot read the gateway's response: check TIDEGATE_URL")

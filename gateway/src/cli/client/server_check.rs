@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use hyper::Method;
 use hyper::header::{HeaderName, HeaderValue, WWW_AUTHENTICATE};
-use tidegate_admin::monitoring::status::STATUS_PATH;
+use tidegate_monitoring::status::STATUS_PATH;
 use tidegate_server::http::caller::{BASIC_CHALLENGE, PROBE_HEADER};
 
 use super::{Error, GatewayClient, JSON, is_transient, read_response};

@@ -317,7 +317,7 @@ fn print_summary(tally: &Tally, elapsed: Duration) -> anyhow::Result<()> {
     let filtered = |topic, _: &TopicCounts| {
         if topic == DemoTopic::Temperatures { tally.accepted_by_kind(MessageKind::Humidity) } else { 0 }
     };
-    print_row("topic", DemoTopic::ALL.map(|topic| topic.name().to_owned()), "")?;
+    print_row("queue", DemoTopic::ALL.map(|topic| topic.name().to_owned()), "")?;
     print_row("consumers", ["WebSocket", "2 WebSockets", "MQTT"].map(str::to_owned), "")?;
     print_counts("filtered", &filtered, "dropped, not stored")?;
     print_counts("stored", &|_, counts| counts.stored(), "")?;

@@ -241,7 +241,7 @@ impl Tally {
                 (unexpected, "delivered that do not match the subscription"),
             ] {
                 if count > 0 {
-                    violations.push(format!("topic {}: {count} messages {description}", topic.name()));
+                    violations.push(format!("queue {}: {count} messages {description}", topic.name()));
                 }
             }
         }
@@ -362,7 +362,7 @@ mod tests {
         fixture.receive(0, 1);
         fixture.receive(2, 3);
         assert_eq!((fixture.tally.pending(DemoTopic::Temperatures), fixture.tally.pending(DemoTopic::Watch)), (1, 0));
-        assert_eq!(fixture.tally.violations(), ["topic temperatures: 1 messages accepted and never delivered"]);
+        assert_eq!(fixture.tally.violations(), ["queue temperatures: 1 messages accepted and never delivered"]);
     }
 
     #[test]
@@ -420,7 +420,7 @@ mod tests {
         fixture.receive_frame(DemoTopic::Watch, Some((DEVICE, 0)), 4, true);
         fixture.receive_frame(DemoTopic::Temperatures, Some((DEVICE, 0)), 5, false);
         assert_eq!((fixture.counts().unexpected, fixture.tally.topic_counts(DemoTopic::Watch).unexpected), (4, 1));
-        assert_eq!(fixture.tally.violations().len(), 3, "unexpected messages on two topics, and one lost message");
+        assert_eq!(fixture.tally.violations().len(), 3, "unexpected messages on two queues, and one lost message");
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, bail};
 use clap::Args;
 use serde_json::{Value, json};
-use tidegate_admin::api::devices::NewCommand;
+use tidegate_api::devices::NewCommand;
 use tidegate_input::command::{CommandState, CommandView};
 use tidegate_plugin::DeviceValue;
 use tidegate_server::http::open_enum::OpenEnum;

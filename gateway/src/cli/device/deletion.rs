@@ -6,7 +6,7 @@ use anyhow::bail;
 use clap::Args;
 use hyper::Method;
 use serde_json::json;
-use tidegate_admin::api::devices::Device;
+use tidegate_api::devices::Device;
 
 use super::manage::TargetArgs;
 use super::values::device_path;

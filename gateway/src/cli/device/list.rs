@@ -9,7 +9,7 @@ use form_urlencoded::Serializer;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
-use tidegate_admin::api::devices::{Device, LatestValue};
+use tidegate_api::devices::{Device, LatestValue};
 use tidegate_base::text::shorten;
 use tidegate_core::devices::sort_key::DeviceSortKey;
 

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use form_urlencoded::Serializer;
 use hyper::StatusCode;
-use tidegate_admin::api::devices::{DEVICES_PATH, Device};
+use tidegate_api::devices::{DEVICES_PATH, Device};
 use tidegate_core::fields::{parse_id, parse_id_address};
 
 use super::values::{PAGE_SIZE, device_path};

@@ -1,7 +1,7 @@
 //! `tidegate device rename` and `replace`
 
 use clap::Args;
-use tidegate_admin::api::devices::{Device, DeviceName, NewHardware, ReplacedDevice};
+use tidegate_api::devices::{Device, DeviceName, NewHardware, ReplacedDevice};
 
 use super::values::device_path;
 use crate::cli::client::GatewayClient;

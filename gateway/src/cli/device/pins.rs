@@ -5,7 +5,7 @@ use std::num::NonZeroUsize;
 use anyhow::ensure;
 use clap::Args;
 use serde_json::{Value, json};
-use tidegate_admin::api::devices::{Device, PINS_PATH, Pin, Pins};
+use tidegate_api::devices::{Device, PINS_PATH, Pin, Pins};
 
 use super::manage::TargetArgs;
 use super::values::fetch_device;

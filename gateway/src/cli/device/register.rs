@@ -12,7 +12,7 @@ use tidegate_server::http::request::encode_path_segment;
 use tokio::time::sleep;
 
 use super::{find_by_serial, parse_serial, required_field};
-use crate::cli::client::{Error, GatewayClient};
+use crate::cli::client::{Error, GatewayClient, if_found};
 use crate::cli::terminal::{eprint, print};
 
 const REQUESTS_PATH: &str = "/devicecontrol/newDeviceRequests";
@@ -48,14 +48,10 @@ pub(super) async fn run(client: &GatewayClient, args: &RegisterArgs) -> anyhow::
         return print(&[format!("{serial} belongs to {user}")]);
     }
     let path = format!("{REQUESTS_PATH}/{}", encode_path_segment(serial));
-    let is_new = match client.get(&path).await {
-        Ok(_) => false,
-        Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {
-            client.post(REQUESTS_PATH, &json!({"id": serial})).await?;
-            true
-        }
-        Err(error) => return Err(error.into()),
-    };
+    let is_new = if_found(client.get(&path).await)?.is_none();
+    if is_new {
+        client.post(REQUESTS_PATH, &json!({"id": serial})).await?;
+    }
     if args.credentials {
         let credentials = bootstrap_credentials(client, serial, &path).await;
         if credentials.is_err() && is_new {

@@ -2,13 +2,12 @@
 
 use anyhow::ensure;
 use clap::Args;
-use hyper::StatusCode;
 use serde_json::{Map, Value, json};
-use tidegate_admin::api::devices::{DEVICE_SETTINGS_PATH, StoredDeviceSettings};
+use tidegate_api::devices::{DEVICE_SETTINGS_PATH, StoredDeviceSettings};
 use tidegate_server::http::request::encode_path_segment;
 
 use super::manage::TargetArgs;
-use crate::cli::client::{GatewayClient, decode, has_status};
+use crate::cli::client::{GatewayClient, decode, if_found};
 use crate::cli::terminal::{cell, eprint, print, print_pages, print_response, table};
 
 const DEVICE_FIELDS: [&str; 3] = ["name", "area", "hidden"];
@@ -95,10 +94,9 @@ pub(super) async fn update(client: &GatewayClient, args: &UpdateArgs) -> anyhow:
     let changes = args.changes()?;
     let path = settings_path(device);
     // They stay plain JSON, so that they keep the fields that only a newer gateway knows.
-    let mut settings = match client.get_unlimited(&path).await {
-        Ok(response) => Value::Object(decode::<StoredDeviceSettings>(&response)?.fields),
-        Err(error) if has_status(&error, StatusCode::NOT_FOUND) => json!({}),
-        Err(error) => return Err(error),
+    let mut settings = match if_found(client.get_unlimited(&path).await)? {
+        Some(response) => Value::Object(decode::<StoredDeviceSettings>(&response)?.fields),
+        None => json!({}),
     };
     let edited = match &args.value {
         Some(name) => &mut settings["values"][name],

@@ -1,7 +1,7 @@
 //! `tidegate device show`
 
 use serde_json::json;
-use tidegate_admin::api::devices::{DesiredValue, Device, LatestValue, SettableValue, SettableValueKind};
+use tidegate_api::devices::{DesiredValue, Device, LatestValue, SettableValue, SettableValueKind};
 use tidegate_base::text::join_with_or;
 use tidegate_base::time::timestamps::format_duration;
 use tidegate_server::http::open_enum::OpenEnum;

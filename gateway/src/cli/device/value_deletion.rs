@@ -6,7 +6,7 @@ use clap::{ArgGroup, Args};
 use http_body_util::BodyExt as _;
 use hyper::Method;
 use serde_json::{Value, json};
-use tidegate_admin::api::devices::DeletionReport;
+use tidegate_api::devices::DeletionReport;
 use tidegate_base::text::pluralize;
 use tidegate_server::http::request::encode_path_segment;
 

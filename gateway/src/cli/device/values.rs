@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use tidegate_admin::api::devices::{AmbiguousValue, DEVICES_PATH, Device, LatestValue};
+use tidegate_api::devices::{AmbiguousValue, DEVICES_PATH, Device, LatestValue};
 use tidegate_core::discrete::ONLINE;
 use tidegate_server::http::request::encode_path_segment;
 

@@ -9,8 +9,8 @@ use clap::Args;
 use form_urlencoded::Serializer;
 use hyper::Method;
 use serde_json::Value;
-use tidegate_admin::api::devices::{LatestValue, ValueReport};
-use tidegate_admin::api::live::stream::{LIVE_PATH, ValueStreamLine};
+use tidegate_api::devices::{LatestValue, ValueReport};
+use tidegate_api::live::stream::{LIVE_PATH, ValueStreamLine};
 
 use super::lookup::expand_number;
 use super::values::{named_values, value_with_unit};

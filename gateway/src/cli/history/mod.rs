@@ -3,7 +3,8 @@
 mod record;
 
 use std::fs::{File, Permissions};
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io;
+use std::io::{IsTerminal as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -13,10 +14,10 @@ use bytes::Bytes;
 use clap::{ArgGroup, Args};
 use http_body_util::BodyExt as _;
 use hyper::Method;
-use tidegate_admin::api::history_query::{FAILURE_PREFIX, HISTORY_PATH, NOTICE_PREFIX, RECORD_PATH};
+use tidegate_api::history_query::{FAILURE_PREFIX, HISTORY_PATH, NOTICE_PREFIX, RECORD_PATH};
 
 use super::client::ClientArgs;
-use super::serve::ShutdownSignals;
+use super::serve::signals::ShutdownSignals;
 use super::terminal::{eprint, print, print_response, show_progress};
 
 /// One row can take long, if its step covers months of unsealed measurements.

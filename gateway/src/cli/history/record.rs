@@ -1,6 +1,6 @@
 //! Formats a month's record as plain text, with one table for each value.
 
-use tidegate_admin::api::history_query::{MonthlyRecord, ValueRecord};
+use tidegate_api::history_query::{MonthlyRecord, ValueRecord};
 
 use crate::cli::terminal::table;
 

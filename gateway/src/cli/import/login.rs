@@ -1,9 +1,10 @@
 //! The login for an import. Reading a broker's files needs sudo, which removes the usual environment variables.
 
-use std::io::{self, IsTerminal as _};
+use std::io;
+use std::io::IsTerminal as _;
 
 use anyhow::{Context as _, ensure};
-use tidegate_admin::api::tenants::DEFAULT_ADMIN_NAME;
+use tidegate_api::tenants::DEFAULT_ADMIN_NAME;
 use tidegate_server::access::DEFAULT_TENANT;
 
 use crate::cli::client::{ClientArgs, GatewayClient};

@@ -1,6 +1,6 @@
 //! What an import prints.
 
-use tidegate_admin::api::import::document::{ImportOutcome, ImportedUser, ItemResult};
+use tidegate_api::import::document::{ImportOutcome, ImportedUser, ItemResult};
 use tidegate_server::access::{ANONYMOUS_USER, UNKNOWN_USER};
 
 use super::mosquitto::Findings;

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, ensure};
 use hyper::{Method, StatusCode};
 use serde::Serialize;
-use tidegate_admin::api::import::IMPORT_PATH;
-use tidegate_admin::api::import::document::{ImportOutcome, ItemResult, MAX_ITEMS};
+use tidegate_api::import::IMPORT_PATH;
+use tidegate_api::import::document::{ImportOutcome, ItemResult, MAX_ITEMS};
 
-use crate::cli::client::{self, GatewayClient};
+use crate::cli::client;
+use crate::cli::client::GatewayClient;
 
 /// A larger item gets a request of its own.
 const BATCH_BYTES: usize = 512 << 10;

@@ -4,8 +4,8 @@ use clap::Args;
 use hyper::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tidegate_admin::site_file::toml_writer::format_string;
 use tidegate_base::text::shorten;
+use tidegate_site_file::toml_writer::format_string;
 
 use crate::cli::client::{GatewayClient, decode, json_body};
 use crate::cli::terminal::{cell, eprint, print, print_result, table};

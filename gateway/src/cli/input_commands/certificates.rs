@@ -9,7 +9,7 @@ use bytes::Bytes;
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
-use tidegate_admin::api::inputs::status_json::{OwnCertificate, PeerCertificate};
+use tidegate_api::inputs::status_json::{OwnCertificate, PeerCertificate};
 
 use super::display::{certificate_lines, peer_lines};
 use super::input_name::InputName;

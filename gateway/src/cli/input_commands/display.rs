@@ -2,10 +2,10 @@
 
 use anyhow::Context as _;
 use serde_json::{Value, json};
-use tidegate_admin::api::inputs::discovery::EntityJson;
-use tidegate_admin::api::inputs::input_json::InputResponse;
-use tidegate_admin::api::inputs::raw_json::InputMessage;
-use tidegate_admin::api::inputs::status_json::{CountedNotice, InputStatus, OwnCertificate, PeerCertificate};
+use tidegate_api::inputs::discovery::EntityJson;
+use tidegate_api::inputs::input_json::InputResponse;
+use tidegate_api::inputs::raw_json::InputMessage;
+use tidegate_api::inputs::status_json::{CountedNotice, InputStatus, OwnCertificate, PeerCertificate};
 use tidegate_base::json::{JsonFields, JsonLimits};
 use tidegate_input::{InputSpec, sources};
 

@@ -6,8 +6,8 @@ use hyper::Method;
 use serde::Serialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
-use tidegate_admin::api::inputs::drivers::DriverFrames;
-use tidegate_admin::api::inputs::serial_ports::{SERIAL_PORTS_PATH, SerialPort, SerialPorts};
+use tidegate_api::inputs::drivers::DriverFrames;
+use tidegate_api::inputs::serial_ports::{SERIAL_PORTS_PATH, SerialPort, SerialPorts};
 
 use crate::cli::client::{GatewayClient, decode, json_body};
 use crate::cli::terminal::{cell, eprint, optional_cell, print, print_table, table};

@@ -3,7 +3,7 @@
 use serde::ser::SerializeMap as _;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
-use tidegate_admin::api::inputs::status_json::InputStatus;
+use tidegate_api::inputs::status_json::InputStatus;
 use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_input::sources::plugin_world;
 

@@ -2,8 +2,11 @@
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use tidegate_admin::api::inputs::INPUTS_PATH;
-use tidegate_server::http::request::encode_path_segment;
+use tidegate_api::inputs::INPUTS_PATH;
+
+use crate::cli::item::ItemKind;
+
+pub(super) const INPUTS: ItemKind = ItemKind { noun: "input", path: INPUTS_PATH };
 
 #[derive(Args, Debug)]
 pub(super) struct InputName {
@@ -14,6 +17,6 @@ pub(super) struct InputName {
 
 impl InputName {
     pub(super) fn path(&self, rest: &str) -> String {
-        format!("{INPUTS_PATH}/{}{rest}", encode_path_segment(&self.name))
+        INPUTS.item_path(&self.name) + rest
     }
 }

@@ -12,20 +12,17 @@ mod plugin_options;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use anyhow::bail;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use hyper::{Method, StatusCode};
+use hyper::Method;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use serde_json::value::RawValue;
-use serde_json::{Value, json};
-use tidegate_admin::api::inputs::INPUTS_PATH;
-use tidegate_admin::api::inputs::discovery::{
-    DISCOVERY_PATH, DiscoveryOffer, DiscoveryOverview, EntityState, InputApproval,
-};
-use tidegate_admin::api::inputs::handlers::{InputDiscard, InputMessages, InputRelease};
-use tidegate_admin::api::inputs::input_json::InputResponse;
-use tidegate_admin::api::inputs::status_json::InputStatus;
+use tidegate_api::inputs::INPUTS_PATH;
+use tidegate_api::inputs::discovery::{DISCOVERY_PATH, DiscoveryOffer, DiscoveryOverview, EntityState, InputApproval};
+use tidegate_api::inputs::handlers::{InputDiscard, InputMessages, InputRelease};
+use tidegate_api::inputs::input_json::InputResponse;
+use tidegate_api::inputs::status_json::InputStatus;
 use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_input::sources;
 
@@ -34,10 +31,11 @@ use self::certificates::{TrustArgs, certificate, trust};
 use self::display::{entity_table, input_lines, input_table, message_lines};
 use self::equipment::TestRead;
 use self::input_json::InputJson;
-use self::input_name::InputName;
+use self::input_name::{INPUTS, InputName};
 use self::options::InputOptions;
 use self::plugin_options::resolve_plugin;
-use super::client::{self, ClientArgs, GatewayClient, decode, decode_all};
+use super::client::{ClientArgs, GatewayClient, decode, decode_all};
+use super::item::SaveMode;
 use super::plugin::arguments::parse_raw_json;
 use super::rule_targets::{RuleConsent, ask_for_consent};
 use super::terminal::{eprint, print, print_pages, print_response, print_table, text};
@@ -170,8 +168,7 @@ pub(crate) async fn run(InputArgs { gateway, json, command }: InputArgs) -> anyh
     match command {
         InputCommand::List => {
             let inputs = client.get_all_pages(INPUTS_PATH, "inputs").await?;
-            let notice = "there are no inputs; add one with `tidegate input create`";
-            print_pages(json, "inputs", inputs, input_table, notice)?;
+            print_pages(json, "inputs", inputs, input_table, &INPUTS.empty_notice())?;
             if !json {
                 suggest_discovery(&client).await;
             }
@@ -204,7 +201,7 @@ pub(crate) async fn run(InputArgs { gateway, json, command }: InputArgs) -> anyh
         InputCommand::Enable(input) => set_enabled(&client, &input, true, &RuleConsent::default(), json).await,
         InputCommand::Delete { input, consent } => {
             consent.send(&client, Method::DELETE, &input.path("")).await?;
-            if json { Ok(()) } else { print(&[format!("deleted the input {}", input.name)]) }
+            INPUTS.print_deleted(&input.name, json)
         }
         InputCommand::Samples(input) => {
             let response = client.get_unlimited(&input.path("/samples")).await?;
@@ -274,12 +271,8 @@ async fn suggest_discovery(client: &GatewayClient) {
 
 async fn create(client: &GatewayClient, definition: &DefinitionArgs, json: bool) -> anyhow::Result<()> {
     let DefinitionArgs { input, options } = definition;
-    match client.get_unlimited(&input.path("")).await {
-        Ok(_) => bail!("the input {0} already exists; change it with `tidegate input update {0}`", input.name),
-        Err(error) if error.downcast_ref().and_then(client::Error::status) == Some(StatusCode::NOT_FOUND) => {}
-        Err(error) => return Err(error),
-    }
-    let created = store(client, input, options, json!({}), None, &RuleConsent::default()).await?;
+    let fields = INPUTS.current_fields(client, SaveMode::Create, &input.name).await?;
+    let created = store(client, input, options, fields, None, &RuleConsent::default()).await?;
     warn_of_shared_filters(client).await;
     if json { print(&[created.to_text()]) } else { print(&stored_lines("created", &created)) }
 }

@@ -1,9 +1,9 @@
 //! Formats outputs for a terminal.
 
 use serde_json::Value;
-use tidegate_admin::api::outputs::bodies::OutputResponse;
-use tidegate_admin::api::outputs::queues::spec::OutputQueueSpec;
-use tidegate_admin::api::outputs::skips::SkippedMessages;
+use tidegate_api::outputs::bodies::OutputResponse;
+use tidegate_api::outputs::queues::spec::OutputQueueSpec;
+use tidegate_api::outputs::skips::SkippedMessages;
 
 use super::FetchedOutput;
 use crate::cli::terminal::payload_display::escape_lines;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use hyper::Method;
-use tidegate_admin::api::held_messages::{HeldDiscard, HeldMessage, HeldMessages, HeldRelease};
+use tidegate_api::held_messages::{HeldDiscard, HeldMessage, HeldMessages, HeldRelease};
 
 use crate::cli::client::{GatewayClient, decode};
 use crate::cli::plugin::arguments::subscription_path;

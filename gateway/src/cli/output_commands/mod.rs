@@ -1,4 +1,4 @@
-//! `tidegate output`: manage outputs, which the API calls outputs, and their dead letters.
+//! `tidegate output`: manage outputs and their dead letters.
 
 mod display;
 pub(super) mod held;
@@ -13,13 +13,12 @@ use clap::{Args, Subcommand};
 use hyper::Method;
 use serde::Serialize;
 use serde_json::{Value, json};
-use tidegate_admin::api::outputs::OUTPUTS_PATH;
-use tidegate_admin::api::outputs::bodies::{NewOutput, OutputAttempt, OutputResponse, OutputUpdate};
-use tidegate_admin::api::outputs::queues::spec::OutputQueueSpec;
-use tidegate_admin::api::topics::{Persistence, TOPICS_PATH, TopicConsumer, TopicWithConsumers};
+use tidegate_api::outputs::OUTPUTS_PATH;
+use tidegate_api::outputs::bodies::{NewOutput, OutputAttempt, OutputResponse, OutputUpdate};
+use tidegate_api::outputs::queues::spec::OutputQueueSpec;
+use tidegate_api::topics::{Persistence, TOPICS_PATH, TopicConsumer, TopicWithConsumers};
 use tidegate_base::telemetry::escape_controls;
 use tidegate_core::subscriptions::subscription::check_extended_name;
-use tidegate_engine::output::formats;
 use tidegate_server::http::request::encode_path_segment;
 
 use self::display::{output_lines, output_table, skip_lines};
@@ -27,10 +26,14 @@ use self::held::HeldCommand;
 use self::options::OutputOptions;
 use super::client::{ClientArgs, GatewayClient, decode};
 use super::dead_letters::DeadLetterCommand;
+use super::item::{ItemKind, SaveMode};
 use super::plugin::ended_state::{ActivePlugins, EndedState};
 use super::replay::ReplayOptions;
 use super::selection::{SELECTION_HEADING, Selection, SelectionOptions, explain_discard_state};
-use super::terminal::{eprint, print, print_response, print_result};
+use super::terminal::{eprint, print, print_result};
+use crate::features::FEATURES;
+
+const OUTPUTS: ItemKind = ItemKind { noun: "output", path: OUTPUTS_PATH };
 
 /// `tidegate output`
 #[derive(Args, Debug)]
@@ -204,8 +207,7 @@ impl OutputCommands {
             return print(&[json!({"consumers": responses})]);
         }
         self.add_waiting_messages(&mut outputs).await;
-        let notice = "there are no outputs; add one with `tidegate output create`";
-        print_result(false, Value::Null, &output_table(&outputs), notice)?;
+        print_result(false, Value::Null, &output_table(&outputs), &OUTPUTS.empty_notice())?;
         for FetchedOutput { output, .. } in &outputs {
             for line in skip_lines(output) {
                 eprint(&format!("{}: {line}", output.subscriber));
@@ -229,7 +231,8 @@ impl OutputCommands {
     ) -> anyhow::Result<()> {
         let mut push = json!({});
         options.apply(&mut push)?;
-        let has_destination = push.get("uri").is_some() || push["format"] == formats::HOME_ASSISTANT;
+        let format = push["format"].as_str().unwrap_or_default();
+        let has_destination = push.get("uri").is_some() || FEATURES.output_kinds().is_selected_by(format);
         ensure!(
             has_destination,
             "--uri is required, such as --uri https://example.com/readings; --url is the gateway's address"
@@ -241,7 +244,7 @@ impl OutputCommands {
         check_extended_name("the output's name", name)?;
         let is_same = |output: &OutputResponse| output.subscriber == *name && output.non_persistent == *non_persistent;
         let exists = self.fetch_all().await?.iter().any(|fetched| is_same(&fetched.output));
-        ensure!(!exists, "the output {name} already exists; change it with `tidegate output update {name}`");
+        OUTPUTS.check(SaveMode::Create, name, exists)?;
         let fields = json!(NewOutput {
             subscription: self.subscription.clone(),
             subscriber: name.clone(),
@@ -252,13 +255,13 @@ impl OutputCommands {
         });
         let selection = queue.selection.upload_files(&self.client).await?;
         let created = self.save(Method::POST, OUTPUTS_PATH, fields, selection, queue).await?;
-        // The gateway accepts any topic name, so a misspelled one would go unnoticed.
+        // The gateway accepts any queue name, so a misspelled one would go unnoticed.
         if let Some(topic) = &self.subscription
             && self.fetch_topic(&topic_path(topic, *non_persistent)).await.is_some_and(|found| found.topic.unfed)
         {
             eprint(&format!("no subscription feeds the queue {topic} yet; `tidegate subscription list` lists them"));
         }
-        self.print_change("created", &created)
+        OUTPUTS.print_change("created", name, &created, self.json)
     }
 
     async fn update(
@@ -279,7 +282,7 @@ impl OutputCommands {
         let path = path(&output, if *discard_state { "?discardState=true" } else { "" });
         let updated = self.save(Method::PUT, &path, fields, selection, queue).await.map_err(explain_discard_state)?;
         ended_state.print();
-        self.print_change("updated", &updated)
+        OUTPUTS.print_change("updated", &output.subscriber, &updated, self.json)
     }
 
     /// The request has no timeout, because the gateway may have to compile a plugin first.
@@ -299,15 +302,16 @@ impl OutputCommands {
     }
 
     async fn set_paused(&self, output: &OutputName, paused: bool) -> anyhow::Result<()> {
-        let path = path(&self.find(output).await?, "");
-        let changed = self.client.put(&path, &OutputUpdate { paused: Some(paused), ..OutputUpdate::default() }).await?;
-        self.print_change(if paused { "paused" } else { "resumed" }, &changed)
+        let output = self.find(output).await?;
+        let update = OutputUpdate { paused: Some(paused), ..OutputUpdate::default() };
+        let changed = self.client.put(&path(&output, ""), &update).await?;
+        OUTPUTS.print_change(if paused { "paused" } else { "resumed" }, &output.subscriber, &changed, self.json)
     }
 
     async fn delete(&self, output: &OutputName) -> anyhow::Result<()> {
         let output = self.find(output).await?;
         self.client.delete(&path(&output, "")).await?;
-        if self.json { Ok(()) } else { print(&[change_line("deleted", &output)]) }
+        OUTPUTS.print_deleted(&output.subscriber, self.json)
     }
 
     async fn test(&self, output: &OutputName) -> anyhow::Result<()> {
@@ -358,13 +362,13 @@ impl OutputCommands {
             bail!("several outputs are named {name}: add --subscription NAME, or use an id ({choices})");
         }
         let Some(output) = outputs.pop() else {
-            let topic = self.subscription.as_ref().map(|topic| format!(" of the queue {topic}")).unwrap_or_default();
-            bail!("there is no output {name}{topic}; `tidegate output list` lists them");
+            let queue = self.subscription.as_ref().map(|queue| format!(" of the queue {queue}")).unwrap_or_default();
+            return Err(OUTPUTS.not_found(&format!("{name}{queue}")));
         };
         Ok(output)
     }
 
-    /// Adds the size of each output's backlog, if the user may read the statistics of topics.
+    /// Adds the size of each output's backlog, if the user may read the statistics of queues.
     async fn add_waiting_messages(&self, outputs: &mut [FetchedOutput]) {
         let mut topics = BTreeMap::new();
         for FetchedOutput { output, waiting_messages, .. } in outputs {
@@ -382,18 +386,10 @@ impl OutputCommands {
     async fn fetch_topic(&self, path: &str) -> Option<TopicWithConsumers> {
         decode(&self.client.get(path).await.ok()?).ok()
     }
-
-    fn print_change(&self, verb: &str, response: &Value) -> anyhow::Result<()> {
-        print_response(self.json, response, |output: &OutputResponse| vec![change_line(verb, output)])
-    }
-}
-
-fn change_line(verb: &str, output: &OutputResponse) -> String {
-    format!("{verb} the output {}", output.subscriber)
 }
 
 fn path(output: &OutputResponse, rest: &str) -> String {
-    format!("{OUTPUTS_PATH}/{}{rest}", encode_path_segment(&output.id))
+    OUTPUTS.item_path(&output.id) + rest
 }
 
 fn topic_path(name: &str, non_persistent: bool) -> String {

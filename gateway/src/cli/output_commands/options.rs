@@ -6,16 +6,16 @@ use anyhow::Context as _;
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 use serde_json::{Map, Value, json};
-use tidegate_admin::api::outputs::queues::spec::OutputQueueSpec;
+use tidegate_api::outputs::queues::spec::OutputQueueSpec;
 use tidegate_base::json;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::text::text_encoding::BYTE_ORDER_MARK;
-use tidegate_engine::output::formats;
 use tidegate_engine::output::formats::influx::series_fields::SERIES_FIELDS;
 
 use crate::cli::field_assignments::{FieldAssignments, merge, set_field};
 use crate::cli::secrets::{read_secret, read_secret_file, read_variable};
 use crate::cli::terminal::text;
+use crate::features::FEATURES;
 
 const LOGIN_HEADING: &str = "Login and connection";
 const HTTP_HEADING: &str = "HTTP";
@@ -28,7 +28,7 @@ pub(super) struct OutputOptions {
     #[arg(long, value_name = "URI")]
     pub(super) uri: Option<String>,
     /// What to send for each message (default: its body with its metadata)
-    #[arg(long, value_name = "FORMAT", value_parser = PossibleValuesParser::new(formats::names()))]
+    #[arg(long, value_name = "FORMAT", value_parser = PossibleValuesParser::new(FEATURES.output_kinds().format_names()))]
     format: Option<String>,
     /// Content type of the formats raw and template
     #[arg(long, value_name = "TYPE")]

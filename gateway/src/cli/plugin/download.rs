@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use hyper::Method;
-use tidegate_admin::api::plugins::plugin_json::VersionSummary;
+use tidegate_api::plugins::plugin_json::VersionSummary;
 use tidegate_engine::plugin_registry::PluginLanguage;
 
 use super::arguments::plugin_path;

@@ -1,7 +1,7 @@
 //! Notes for a command that deletes the state of a filter or transform by changing its settings.
 
 use serde::Deserialize;
-use tidegate_admin::api::plugins::usage::{SubscriptionUsage, with_changed_settings};
+use tidegate_api::plugins::usage::{SubscriptionUsage, with_changed_settings};
 use tidegate_engine::subscription_extension::PluginRef;
 
 use super::arguments::subscription_path;

@@ -1,7 +1,7 @@
 //! Formats the gateway's explanation of what an input makes of a raw message.
 
-use tidegate_admin::api::inputs::raw_json::InputMessage;
-use tidegate_admin::api::plugins::input_explain::InputExplanation;
+use tidegate_api::inputs::raw_json::InputMessage;
+use tidegate_api::plugins::input_explain::InputExplanation;
 
 use super::explain_steps::step_lines;
 

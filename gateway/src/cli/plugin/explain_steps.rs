@@ -1,7 +1,7 @@
 //! Formats the plugin calls in the explanation of a subscription or an input.
 
-use tidegate_admin::api::plugins::fresh_instance::ExplainedStep;
-use tidegate_admin::api::plugins::trial_outcome::RenderedValue;
+use tidegate_api::plugins::fresh_instance::ExplainedStep;
+use tidegate_api::plugins::trial_outcome::RenderedValue;
 
 use super::arguments::versioned_name;
 

@@ -1,8 +1,8 @@
 //! Formats the gateway's explanation of what a subscription does with a message.
 
-use tidegate_admin::api::plugins::explain::{Explanation, FramePreview, MessageOutcome};
-use tidegate_admin::api::plugins::explain_formats::FormatLoss;
-use tidegate_admin::api::plugins::sample_validation::ValidationFailure;
+use tidegate_api::plugins::explain::{Explanation, FramePreview, MessageOutcome};
+use tidegate_api::plugins::explain_formats::FormatLoss;
+use tidegate_api::plugins::sample_validation::ValidationFailure;
 use tidegate_engine::backlog::OnFull;
 
 use super::explain_steps::step_lines;
@@ -82,8 +82,8 @@ fn topic_line(explanation: &Explanation) -> String {
     let topic = &explanation.topic.topic;
     let (queue, storage) = match &topic.output {
         Some(output) => (format!("queue of {output}"), "stored"),
-        None if explanation.wanted => (format!("topic {}", topic.name), "stored for its consumers"),
-        None => (format!("topic {}", topic.name), "not stored: the topic has no consumer"),
+        None if explanation.wanted => (format!("queue {}", topic.name), "stored for its consumers"),
+        None => (format!("queue {}", topic.name), "not stored: the queue has no consumer"),
     };
     let mut notes = vec![storage];
     if !explanation.fits {

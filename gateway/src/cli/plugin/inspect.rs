@@ -11,25 +11,26 @@ use serde::Serialize;
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 use tempfile::TempDir;
-use tidegate_admin::api::outputs::OUTPUTS_PATH;
-use tidegate_admin::api::outputs::bodies::OutputResponse;
-use tidegate_admin::api::plugins::input_explain::InputExplanationRequest;
-use tidegate_admin::api::plugins::plugin_json::PluginSummary;
-use tidegate_admin::api::plugins::samples;
-use tidegate_admin::api::plugins::trial::{NewTrial, TrialReport};
-use tidegate_admin::api::plugins::usage::{SubscriptionPluginUsage, SubscriptionUsage};
+use tidegate_api::outputs::OUTPUTS_PATH;
+use tidegate_api::outputs::bodies::OutputResponse;
+use tidegate_api::plugins::input_explain::InputExplanationRequest;
+use tidegate_api::plugins::plugin_json::PluginSummary;
+use tidegate_api::plugins::samples;
+use tidegate_api::plugins::trial::{NewTrial, TrialReport};
+use tidegate_api::plugins::usage::{SubscriptionPluginUsage, SubscriptionUsage};
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
 use tidegate_plugin::World;
 use tidegate_server::http::request::encode_path_segment;
 
 use super::download::download;
-use super::offline::{self, PluginFileArgs, TryArgs, print_summary};
+use super::offline::{PluginFileArgs, TryArgs, print_summary};
 use super::plain_values::{SampleConverter, is_timers_line};
-use super::raw_samples::{self, PayloadArgs};
+use super::raw_samples::PayloadArgs;
 use super::sample_devices::SampleDevices;
 use super::sample_input::InputSample;
-use super::{explain_input, explain_subscription, sample_input};
-use crate::cli::client::{self, ClientArgs, GatewayClient, decode, decode_all};
+use super::{explain_input, explain_subscription, offline, raw_samples, sample_input};
+use crate::cli::client;
+use crate::cli::client::{ClientArgs, GatewayClient, decode, decode_all};
 use crate::cli::plugin::arguments::{LATEST, input_path, plugin_path, subscription_path, versioned_name};
 use crate::cli::terminal::{eprint, print, table, text};
 
@@ -131,7 +132,7 @@ async fn client_with_plugin(gateway: &ClientArgs, name: &str) -> anyhow::Result<
 fn read_trial_samples() -> anyhow::Result<Vec<Box<RawValue>>> {
     let limits = JsonLimits::default();
     let devices = Arc::new(SampleDevices::default());
-    let mut converter = SampleConverter::new(devices.clone(), limits).for_plugin(None);
+    let mut converter = SampleConverter::new(devices.clone(), limits);
     let mut messages = Vec::new();
     for line in sample_input::from_stdin() {
         let line = line?;
@@ -212,7 +213,7 @@ impl ExplainTarget {
         let path = format!("/notification2/subscriptions{}", query.unwrap_or_default());
         let with_heading = |subscription: &Value| {
             let id = text(&subscription["id"]);
-            (id.to_owned(), Some(format!("subscription {id} to the topic {}:", text(&subscription["subscription"]))))
+            (id.to_owned(), Some(format!("subscription {id} to the queue {}:", text(&subscription["subscription"]))))
         };
         let mut subscriptions: Vec<_> =
             client.get_all_pages(&path, "subscriptions").await?.iter().map(with_heading).collect();
@@ -281,7 +282,7 @@ pub(crate) async fn fetch_usage(client: &GatewayClient, subscription: &str) -> a
 
 /// One line per plugin in evaluation order, then notes on late messages and state, and the number of held messages.
 pub(crate) fn usage_table(usage: &SubscriptionUsage) -> Vec<String> {
-    const HEADERS: &[&str] = &["PLUGIN", "WORLD", "FAULTS", "MESSAGES", "DROPPED", "PROCESSOR µs"];
+    const HEADERS: &[&str] = &["PLUGIN", "KIND", "FAULTS", "MESSAGES", "DROPPED", "PROCESSOR µs"];
     let row = |SubscriptionPluginUsage { plugin, version, world, counters, .. }: &SubscriptionPluginUsage| {
         let faults: Vec<_> = counters.faults.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
         vec![

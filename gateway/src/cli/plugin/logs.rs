@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use serde_json::Value;
-use tidegate_admin::api::plugins::logs::{PluginLog, PluginLogLine};
+use tidegate_api::plugins::logs::{PluginLog, PluginLogLine};
 use tokio::time::sleep;
 
 use super::arguments::plugin_path;
+use crate::cli::client;
 use crate::cli::client::consumer::{stop_token, unless_stopped};
-use crate::cli::client::{self, GatewayClient, decode};
+use crate::cli::client::{GatewayClient, decode};
 use crate::cli::terminal::{eprint, print};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

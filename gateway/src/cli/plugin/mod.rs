@@ -34,9 +34,9 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 use serde_json::value::RawValue;
-use tidegate_admin::api::plugins::PLUGINS_PATH;
-use tidegate_admin::api::plugins::plugin_json::{PluginQuarantine, PluginSummary, VersionSummary};
-use tidegate_admin::api::plugins::ranking::PLUGIN_USES_PATH;
+use tidegate_api::plugins::PLUGINS_PATH;
+use tidegate_api::plugins::plugin_json::{PluginQuarantine, PluginSummary, VersionSummary};
+use tidegate_api::plugins::ranking::PLUGIN_USES_PATH;
 use tidegate_plugin::World;
 
 use self::compile::CompileArgs;
@@ -92,7 +92,7 @@ enum PluginCommand {
         /// Plugin name (default: the file's stem, with underscores replaced by hyphens)
         #[arg(long)]
         name: Option<String>,
-        /// World of a script whose function names do not show it; components declare their own
+        /// Kind of a script whose function names do not show it; components declare their own
         #[arg(long, value_enum)]
         world: Option<World>,
         /// JSON settings that the plugin must accept for the upload to succeed
@@ -274,7 +274,7 @@ async fn note_earlier_versions(client: &GatewayClient, VersionSummary { name, ve
 fn plugin_table(plugins: &[PluginSummary]) -> Vec<String> {
     const HEADERS: &[&str] = &[
         "PLUGIN",
-        "WORLD",
+        "KIND",
         "VERSION",
         "LANGUAGE",
         "BYTES",

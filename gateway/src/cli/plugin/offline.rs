@@ -14,10 +14,10 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tidegate_admin::api::inputs::raw_json::{InputMessage, parse_raw, render_raw};
-use tidegate_admin::api::plugins::sample_runner::{DecoderOptions, Sample, SampleRunner, check_takes_samples};
-use tidegate_admin::api::plugins::samples;
-use tidegate_admin::api::plugins::trial_outcome::{BatchFault, TrialOutcome, VerdictCounts};
+use tidegate_api::inputs::raw_json::{InputMessage, parse_raw, render_raw};
+use tidegate_api::plugins::sample_runner::{DecoderOptions, Sample, SampleRunner, check_takes_samples};
+use tidegate_api::plugins::samples;
+use tidegate_api::plugins::trial_outcome::{BatchFault, TrialOutcome, VerdictCounts};
 use tidegate_base::clock::Clock;
 use tidegate_base::config::Config;
 use tidegate_base::digest::sha256_hex;
@@ -36,7 +36,8 @@ use super::plain_values::{EXPECT_FIELD, SampleConverter, is_timers_line};
 use super::raw_samples::{PayloadArgs, RemoteInput, fetch_frames};
 use super::replay::Exchange;
 use super::sample_devices::SampleDevices;
-use super::sample_input::{self, InputSample};
+use super::sample_input;
+use super::sample_input::InputSample;
 use super::simulated_input::SimulatedInput;
 use crate::cli::client::ClientArgs;
 use crate::cli::lookup_table::TableFileArgs;
@@ -45,6 +46,7 @@ use crate::cli::plugin::arguments::{
     wait_until_loaded,
 };
 use crate::cli::terminal::{eprint, print};
+use crate::features::FEATURES;
 
 /// `tidegate plugin try`
 #[derive(Args, Debug)]
@@ -105,7 +107,7 @@ impl TryArgs {
         } else {
             ensure!(
                 self.input.is_none() && self.filter.is_none() && self.topic.is_none(),
-                "--input, --filter and --topic are for decoders, but the plugin's world is '{}': pass its messages on \
+                "--input, --filter and --topic are for decoders, but the plugin's kind is '{}': pass its messages on \
                  standard input",
                 world.name()
             );
@@ -129,7 +131,7 @@ pub(crate) struct PluginFileArgs {
     /// JSON settings to pass to the plugin's `configure` (default: {})
     #[arg(long, value_name = "JSON", value_parser = parse_raw_json)]
     pub(crate) settings: Option<Box<RawValue>>,
-    /// World of a script whose function names do not show it; components declare their own
+    /// Kind of a script whose function names do not show it; components declare their own
     #[arg(long, value_enum)]
     pub(crate) world: Option<World>,
     /// Gateway configuration file to read the plugin limits from
@@ -298,7 +300,7 @@ impl LocalSandbox {
     /// Loads the built-in plugin of that name, or else the file.
     pub(super) async fn open(args: &PluginFileArgs, built_in: Option<&str>) -> anyhow::Result<Self> {
         let PluginFileArgs { file, world, config, tables, table_options, .. } = args;
-        let config = Config::load(config.as_deref(), environment())?;
+        let config = Config::load(&FEATURES.settings(), config.as_deref(), environment())?;
         let body = match built_in {
             Some(_) => Vec::new(),
             None => read_plugin_file(file)?,
@@ -331,7 +333,7 @@ impl LocalSandbox {
         };
         let plugin = load_result.map_err(to_rejection)?;
         if let Some(world) = world.filter(|world| *world != plugin.world()) {
-            bail!("--world is '{}', but the component is for the world '{}'", world.name(), plugin.world().name());
+            bail!("--world is '{}', but the component is of the kind '{}'", world.name(), plugin.world().name());
         }
         Ok(Self { plugins, plugin, body, tenant, config, devices, _cache: temp_dir })
     }
@@ -379,8 +381,7 @@ impl LocalSandbox {
             World::Decoder => Box::new(sample_input::raw_from_stdin()),
             _ => Box::new(sample_input::from_stdin()),
         };
-        let script = str::from_utf8(&self.body).ok().filter(|_| self.plugin.is_script());
-        let mut converter = self.converter().for_plugin(script);
+        let mut converter = self.converter();
         let mut parse = move |line: InputSample| -> anyhow::Result<Option<LocatedSample>> {
             let locate = |error: InvalidInput| anyhow!("{}: {error}", line.location());
             let fields = JsonFields::parse(line.text.as_bytes(), &limits).map_err(locate)?;

@@ -5,21 +5,20 @@
 //! {"device": "boiler", "values": {"temperature": 38.5}, "units": {"temperature": "C"}, "time": "…"}
 //! ```
 //!
-//! Samples with a `body`, and bodies in the form of the API, keep their meaning. So does the first form in `plugin try`,
-//! if the plugin may read it as a body.
+//! Samples with a `body`, and bodies in the form of the API, keep their meaning.
 
 use std::sync::Arc;
 
 use serde_json::Value;
 use serde_json::value::RawValue;
-use tidegate_admin::api::plugins::samples::{is_bare_body, parse_message_or_body};
-use tidegate_base::json::{self, InvalidInput, JsonField, JsonFields, JsonLimits, write_field, write_string_field};
+use tidegate_api::plugins::samples::{is_bare_body, parse_message_or_body};
+use tidegate_base::json;
+use tidegate_base::json::{InvalidInput, JsonField, JsonFields, JsonLimits, write_field, write_string_field};
 use tidegate_base::message::Tenant;
 use tidegate_base::time::timestamps;
 use tidegate_server::access::DEFAULT_TENANT;
 
 use super::sample_devices::{DEVICE_FIELDS, SampleDevice, SampleDevices};
-use crate::cli::terminal::eprint;
 
 /// The field of a test line that has the expected result.
 pub(super) const EXPECT_FIELD: &str = "expect";
@@ -46,19 +45,11 @@ pub(super) struct SampleConverter {
     limits: JsonLimits,
     /// The time of the next line of plain values, unless it has its own.
     next_time_ms: i64,
-    keeps_flat_bodies: bool,
-    has_shown_hint: bool,
 }
 
 impl SampleConverter {
     pub(super) fn new(devices: Arc<SampleDevices>, limits: JsonLimits) -> Self {
-        Self { devices, limits, next_time_ms: FIRST_TIME_MS, keeps_flat_bodies: false, has_shown_hint: false }
-    }
-
-    /// A line such as `{"temperature": 38.5}` is then passed as the body, as earlier releases did. The exception is a
-    /// plugin whose `script` never mentions the body: it gets the line as a reading.
-    pub(super) fn for_plugin(self, script: Option<&str>) -> Self {
-        Self { keeps_flat_bodies: script.is_none_or(|script| script.contains("body")), ..self }
+        Self { devices, limits, next_time_ms: FIRST_TIME_MS }
     }
 
     /// Returns the line as a sample or a bare body, and records what it says about its device.
@@ -68,15 +59,7 @@ impl SampleConverter {
             return self.convert_sample(&message);
         }
         if has_plain_values(&message) {
-            let is_flat = line.get("values").is_none() && line.get(EXPECT_FIELD).is_none();
-            if !(is_flat && self.keeps_flat_bodies) {
-                return self.convert_values(&message);
-            }
-            if !std::mem::replace(&mut self.has_shown_hint, true) {
-                eprint(
-                    r#"the plugin gets each line as its body; for a reading, write {"values": {"temperature": 21.5}}"#,
-                );
-            }
+            return self.convert_values(&message);
         }
         // A bare body can have a fragment named like the field.
         Ok(to_text(line))

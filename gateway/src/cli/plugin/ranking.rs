@@ -1,7 +1,7 @@
 //! The part of `tidegate plugin list` that ranks the uses of plugins by their cost.
 
-use tidegate_admin::api::plugins::ranking::{PluginUseRanking, RankedUse};
-use tidegate_admin::monitoring::status::format_bytes;
+use tidegate_api::plugins::ranking::{PluginUseRanking, RankedUse};
+use tidegate_base::text::format_bytes;
 
 use super::arguments::versioned_name;
 use crate::cli::terminal::table;

@@ -10,12 +10,13 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
-use tidegate_admin::api::inputs::drivers::DriverFrames;
-use tidegate_admin::api::plugins::samples::RawSample;
+use tidegate_api::inputs::drivers::DriverFrames;
+use tidegate_api::plugins::samples::RawSample;
 use tidegate_plugin::model::exchange::parse_hex;
 
 use super::arguments::input_path;
-use super::sample_input::{self, InputSample, RawMessageList};
+use super::sample_input;
+use super::sample_input::{InputSample, RawMessageList};
 use crate::cli::client::GatewayClient;
 use crate::cli::terminal::eprint;
 

@@ -12,8 +12,8 @@ use clap::{Args, Subcommand};
 use hyper::{Method, StatusCode};
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
-use tidegate_admin::api::plugins::canary_json::{Canary, NewCanary, PluginRollback};
-use tidegate_admin::api::plugins::plugin_use::PluginUse;
+use tidegate_api::plugins::canary_json::{Canary, NewCanary, PluginRollback};
+use tidegate_api::plugins::plugin_use::PluginUse;
 use tidegate_engine::subscription_extension::{PluginRef, PluginSettings};
 
 use super::ended_state::EndedState;

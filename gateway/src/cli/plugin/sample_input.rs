@@ -4,7 +4,8 @@
 //! Lines are first grouped into JSON texts, and lists are then split into samples.
 
 use std::collections::VecDeque;
-use std::io::{self, BufRead, Read as _};
+use std::io;
+use std::io::{BufRead, Read as _};
 
 use anyhow::{Context as _, bail, ensure};
 use serde::Deserialize;
@@ -25,7 +26,7 @@ pub(super) struct InputSample {
     pub(super) line: usize,
     /// The 1-based position in that list.
     pub(super) element: Option<usize>,
-    /// The input for [`tidegate_admin::api::plugins::samples::parse_message_or_body`].
+    /// The input for [`tidegate_api::plugins::samples::parse_message_or_body`].
     pub(super) text: String,
 }
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use serde::Serialize;
 use serde_json::value::RawValue;
-use tidegate_admin::api::plugins::sample_runner::{Sample, SampleRunner};
-use tidegate_admin::api::plugins::trial_outcome::{TrialOutcome, VerdictCounts};
+use tidegate_api::plugins::sample_runner::{Sample, SampleRunner};
+use tidegate_api::plugins::trial_outcome::{TrialOutcome, VerdictCounts};
 use tidegate_base::raw_message::RawMessage;
 use tidegate_plugin::model::exchange::{format_bytes, printable_text};
 use tidegate_plugin::{

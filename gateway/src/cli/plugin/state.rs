@@ -5,9 +5,8 @@ use bytes::Bytes;
 use clap::{ArgGroup, Args};
 use hyper::Method;
 use serde_json::value::RawValue;
-use tidegate_admin::api::plugins::state_json::{PluginState, PluginStates, StateEntry};
-use tidegate_base::text::pluralize;
-use tidegate_base::text::shorten;
+use tidegate_api::plugins::state_json::{PluginState, PluginStates, StateEntry};
+use tidegate_base::text::{pluralize, shorten};
 use tidegate_base::time::duration;
 
 use super::arguments::{input_path, subscription_path, versioned_name};

@@ -8,8 +8,8 @@ use clap::Args;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
-use tidegate_admin::api::plugins::sample_runner::{DecoderOptions, Sample, SampleRunner, check_takes_samples};
-use tidegate_admin::api::plugins::trial_outcome::BatchFault;
+use tidegate_api::plugins::sample_runner::{DecoderOptions, Sample, SampleRunner, check_takes_samples};
+use tidegate_api::plugins::trial_outcome::BatchFault;
 use tidegate_base::json::{InvalidInput, JsonFields};
 use tidegate_base::text::file_kind::{ExpectedFile, FileKind};
 use tidegate_engine::plugin_registry::EMPTY_SETTINGS;
@@ -20,7 +20,8 @@ use super::arguments::read_local_file;
 use super::expectation::{Expectation, comparable_result};
 use super::offline::{LocalSandbox, PluginFileArgs};
 use super::plain_values::{EXPECT_FIELD, SampleConverter, is_timers_line};
-use super::sample_input::{self, InputSample};
+use super::sample_input;
+use super::sample_input::InputSample;
 use crate::cli::terminal::{print, text};
 
 /// `tidegate plugin test`
@@ -73,7 +74,7 @@ pub(super) async fn run(args: TestArgs, json: bool) -> anyhow::Result<()> {
     ensure!(world != World::Driver, "a driver is tested with an exchange: use `tidegate plugin try`");
     ensure!(
         filter.is_none() || world == World::Decoder,
-        "--filter is for decoders, but the plugin's world is '{}'",
+        "--filter is for decoders, but the plugin's kind is '{}'",
         world.name()
     );
     let decoder = DecoderOptions::new(filter.as_deref(), None)?;

@@ -6,7 +6,7 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
-use tidegate_admin::api::replay::deliveries::{ReceiverReplay, ReplayRequest};
+use tidegate_api::replay::deliveries::{ReceiverReplay, ReplayRequest};
 use tidegate_core::replay::{ReplayPhase, ReplayStatus};
 use tokio::time::sleep;
 

@@ -1,7 +1,8 @@
 //! `tidegate listen --from`: prints history as a queue's consumers would get it.
 
 use std::borrow::Cow;
-use std::io::{self, IsTerminal as _};
+use std::io;
+use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -10,7 +11,7 @@ use http_body_util::BodyExt as _;
 use hyper::Method;
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use tidegate_admin::api::replay::stream::StatusLine;
+use tidegate_api::replay::stream::StatusLine;
 use tidegate_base::media_type;
 use tidegate_base::notification_frame::BASE64_HEADER;
 use tidegate_core::replay::ReplayPhase;

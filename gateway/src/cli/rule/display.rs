@@ -6,11 +6,11 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde::Serialize;
 use serde_json::{Value, json};
-use tidegate_admin::api::rules::{RuleResponse, RuleWarnings, spec_fields};
-use tidegate_admin::site_file::toml_writer::format_site_file;
+use tidegate_api::rules::{RuleResponse, RuleWarnings, spec_fields};
 use tidegate_base::time::time_zones;
 use tidegate_rules::runtime::{ActionRecord, FiringRecord, InstanceStatus, RuleSummary, TimerStatus};
 use tidegate_rules::spec::{Branch, SafeState};
+use tidegate_site_file::toml_writer::format_site_file;
 
 use crate::cli::client::decode;
 use crate::cli::terminal::{cell, eprint, optional_cell, table};

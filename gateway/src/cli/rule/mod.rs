@@ -6,19 +6,20 @@ mod trial;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use hyper::{Method, StatusCode};
+use hyper::Method;
 use serde_json::{Value, json};
-use tidegate_admin::api::rules::{RULES_PATH, RuleResponse, SITE_SETTINGS_PATH, SiteTimeZone, spec_fields};
+use tidegate_api::rules::{RULES_PATH, RuleResponse, SITE_SETTINGS_PATH, SiteTimeZone, spec_fields};
 use tidegate_input::command::CommandState;
 use tidegate_rules::runtime::RuleRun;
-use tidegate_server::http::request::encode_path_segment;
 
 use self::display::{LocalTimes, describe_action, print_warnings, rule_lines, rule_table};
 use self::options::RuleOptions;
 use self::trial::TrialArgs;
-use super::client::{ClientArgs, GatewayClient, decode, has_status, json_body};
-use super::save_mode::SaveMode;
+use super::client::{ClientArgs, GatewayClient, decode, json_body};
+use super::item::{ItemKind, SaveMode};
 use super::terminal::{eprint, print, print_pages};
+
+const RULES: ItemKind = ItemKind { noun: "rule", path: RULES_PATH };
 
 /// `tidegate rule`
 #[derive(Args, Debug)]
@@ -82,7 +83,7 @@ pub(crate) async fn run(RuleArgs { gateway, json, command }: RuleArgs) -> anyhow
     match command {
         RuleCommand::List { problems } => list(&client, problems, json).await,
         RuleCommand::Show(RuleName { name }) => {
-            let rule = client.get_unlimited(&rule_path(&name)).await?;
+            let rule = client.get_unlimited(&RULES.item_path(&name)).await?;
             if json { print(&[rule]) } else { print(&rule_lines(rule, &local_times(&client).await?)?) }
         }
         RuleCommand::Create(args) => save(&client, &args, SaveMode::Create, json).await,
@@ -90,29 +91,16 @@ pub(crate) async fn run(RuleArgs { gateway, json, command }: RuleArgs) -> anyhow
         RuleCommand::Run(RuleName { name }) => run_once(&client, &name, json).await,
         RuleCommand::Enable(RuleName { name }) => set_enabled(&client, &name, true, json).await,
         RuleCommand::Disable(RuleName { name }) => set_enabled(&client, &name, false, json).await,
-        RuleCommand::Delete(RuleName { name }) => {
-            client.delete(&rule_path(&name)).await?;
-            if json { Ok(()) } else { print(&[format!("deleted the rule {name}")]) }
-        }
+        RuleCommand::Delete(RuleName { name }) => RULES.delete(&client, &name, json).await,
         RuleCommand::Try(args) => trial::run(&client, &args, json).await,
     }
 }
 
 async fn save(client: &GatewayClient, args: &RuleDefinitionArgs, mode: SaveMode, json: bool) -> anyhow::Result<()> {
     let name = &args.rule.name;
-    let current = match stored_fields(client, name).await {
-        Err(error) if has_status(&error, StatusCode::NOT_FOUND) => None,
-        current => Some(current?),
-    };
-    mode.check("rule", name, current.is_some())?;
-    let verb = if current.is_some() { "updated" } else { "created" };
-    let mut fields = current.unwrap_or_else(|| json!({}));
+    let mut fields = spec_fields(RULES.current_fields(client, mode, name).await?);
     args.options.apply(&mut fields)?;
-    store(client, name, &fields, verb, json).await
-}
-
-fn rule_path(name: &str) -> String {
-    format!("{RULES_PATH}/{}", encode_path_segment(name))
+    store(client, name, &fields, mode.past_tense(), json).await
 }
 
 async fn local_times(client: &GatewayClient) -> anyhow::Result<LocalTimes> {
@@ -123,13 +111,12 @@ async fn local_times(client: &GatewayClient) -> anyhow::Result<LocalTimes> {
 async fn list(client: &GatewayClient, problems: bool, json: bool) -> anyhow::Result<()> {
     let rules = client.get_all_pages(&format!("{RULES_PATH}?problems={problems}"), "rules").await?;
     let times = local_times(client).await?;
-    let notice =
-        if problems { "no rule has a problem" } else { "there are no rules; add one with `tidegate rule create`" };
-    print_pages(json, "rules", rules, |rules: &[RuleResponse]| rule_table(rules, &times), notice)
+    let notice = if problems { "no rule has a problem".to_owned() } else { RULES.empty_notice() };
+    print_pages(json, "rules", rules, |rules: &[RuleResponse]| rule_table(rules, &times), &notice)
 }
 
 async fn run_once(client: &GatewayClient, name: &str, json: bool) -> anyhow::Result<()> {
-    let path = format!("{}/run", rule_path(name));
+    let path = format!("{}/run", RULES.item_path(name));
     let response: Value = client.send_unlimited(Method::POST, &path, json_body(&json!({}))).await?;
     let RuleRun { firing, recorded } = decode(&response)?;
     if json {
@@ -147,18 +134,14 @@ async fn run_once(client: &GatewayClient, name: &str, json: bool) -> anyhow::Res
     Ok(())
 }
 
-async fn stored_fields(client: &GatewayClient, name: &str) -> anyhow::Result<Value> {
-    Ok(spec_fields(client.get_unlimited(&rule_path(name)).await?))
-}
-
 async fn set_enabled(client: &GatewayClient, name: &str, enabled: bool, json: bool) -> anyhow::Result<()> {
-    let mut fields = stored_fields(client, name).await?;
+    let mut fields = spec_fields(client.get_unlimited(&RULES.item_path(name)).await?);
     fields["enabled"] = enabled.into();
     store(client, name, &fields, if enabled { "enabled" } else { "disabled" }, json).await
 }
 
 async fn store(client: &GatewayClient, name: &str, fields: &Value, verb: &str, json: bool) -> anyhow::Result<()> {
-    let stored: Value = client.send_unlimited(Method::PUT, &rule_path(name), json_body(fields)).await?;
+    let stored = RULES.put(client, name, fields).await?;
     print_warnings(&stored);
-    if json { print(&[stored]) } else { print(&[format!("{verb} the rule {name}")]) }
+    RULES.print_change(verb, name, &stored, json)
 }

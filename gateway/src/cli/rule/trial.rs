@@ -7,11 +7,10 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 use hyper::Method;
 use serde_json::Value;
-use tidegate_admin::api::rules::{NewRuleTrial, RuleTrial, TRIALS_PATH, TrialProgress};
-use tidegate_admin::site_file::source::SiteFile;
-use tidegate_base::text::pluralize;
-use tidegate_base::text::suggestion;
+use tidegate_api::rules::{NewRuleTrial, RuleTrial, TRIALS_PATH, TrialProgress};
 use tidegate_base::text::text_encoding::read_spreadsheet_text;
+use tidegate_base::text::{pluralize, suggestion};
+use tidegate_site_file::source::SiteFile;
 
 use super::display::{LocalTimes, firing_table, print_warnings};
 use crate::cli::client::{GatewayClient, decode, json_body};

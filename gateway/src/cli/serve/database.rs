@@ -1,17 +1,18 @@
 //! Opens the database for `serve`: recovered if it is damaged, and in the degraded mode if its disk has failed.
 
-use std::fs::{self, File};
+use std::fs;
+use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Context as _;
 use nix::unistd::geteuid;
-use tidegate_admin::monitoring::losses::UnacknowledgedLosses;
 use tidegate_base::config::{Durability, StoreConfig};
 use tidegate_base::digest::sha256_hex;
 use tidegate_base::process::data_dir::{DAMAGE_MARKER_FILE, create_file, flush_file};
 use tidegate_core::App;
+use tidegate_monitoring::losses::UnacknowledgedLosses;
 use tidegate_server::access::{KeyKind, SigningKey};
 use tidegate_store::{DiskFault, PreparedRecovery, PreviousRun, RecoverError, Store, StoreError};
 

@@ -1,13 +1,15 @@
 //! Creates the administrator on the first start, and prints the startup banner.
 
 use std::fs::File;
-use std::io::{self, Write as _};
+use std::io;
+use std::io::Write as _;
 use std::path::Path;
 
 use anyhow::Context as _;
-use tidegate_admin::AdminState;
-use tidegate_admin::api::tenants::DEFAULT_ADMIN_NAME;
-use tidegate_engine::audit::{self, Actor};
+use tidegate_api::tenants::DEFAULT_ADMIN_NAME;
+use tidegate_engine::audit;
+use tidegate_engine::audit::Actor;
+use tidegate_feature::Gateway;
 use tidegate_server::access::accounts::Account;
 use tidegate_server::access::{DEFAULT_TENANT, Roles, generate_password, hash_password};
 use tidegate_store::PreviousRun;
@@ -40,7 +42,7 @@ pub(super) async fn create_first_admin(previous_run: PreviousRun) -> anyhow::Res
     })
 }
 
-pub(super) async fn store_admin(app: &AdminState, admin: Account) -> anyhow::Result<()> {
+pub(super) async fn store_admin(app: &Gateway, admin: Account) -> anyhow::Result<()> {
     let creation = async {
         audit::change("user", &admin.row.name, || (None, Some(admin.audit_view())));
         app.writer.commit_rows(vec![admin.insert_statement()]).await

@@ -8,11 +8,14 @@ use anyhow::anyhow;
 use rustls::server::ResolvesServerCert;
 use serde_json::json;
 use tidegate_base::clock::Clock;
-use tidegate_base::config::{self, ListenAddr};
+use tidegate_base::config;
+use tidegate_base::config::ListenAddr;
 use tidegate_base::tls::client_certificates::ClientCaVerifier;
 use tidegate_base::tls::{CertificateFiles, ServerCertificate, WatchedFiles};
 use tidegate_ca::{HostSettings, LocalCa, Machine};
-use tidegate_engine::audit::{self, Actor, AuditScope, View};
+use tidegate_engine::audit;
+use tidegate_engine::audit::{Actor, AuditScope, View};
+use tidegate_feature::Features;
 use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_server::http::shared_state::SharedState;
 use tokio::signal::unix::Signal;
@@ -35,15 +38,17 @@ pub(super) struct ListenerTls {
 
 impl ListenerTls {
     /// The result is incomplete if an error was added. A gateway that `has_data` starts despite a damaged file.
-    pub(super) fn load(config: &config::Config, has_data: bool, errors: &mut StartErrors) -> Self {
-        let config::Config { network, http, mqtt, influx, .. } = config;
+    pub(super) fn load(config: &config::Config, features: Features, has_data: bool, errors: &mut StartErrors) -> Self {
+        let config::Config { network, http, mqtt, .. } = config;
         let mut tls = Self::default();
         let mqtts_addr = mqtt.mqtts_addr.and_then(ListenAddr::socket_addr);
-        let listeners = [
-            ("http.https_addr", http.https_addr.socket_addr()),
-            ("mqtt.mqtts_addr", mqtts_addr),
-            ("influx.https_addr", influx.https_addr.socket_addr()),
+        let mut listeners = vec![
+            ("http.https_addr".to_owned(), http.https_addr.socket_addr()),
+            ("mqtt.mqtts_addr".to_owned(), mqtts_addr),
         ];
+        for own in features.own_listeners() {
+            listeners.push((format!("{}.https_addr", own.name), (own.addresses)(config)[1].socket_addr()));
+        }
         let Some(reason) = listeners.into_iter().find_map(|(key, addr)| Some(format!("{key} is {}", addr?))) else {
             return tls;
         };

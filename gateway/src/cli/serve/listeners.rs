@@ -5,21 +5,25 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use anyhow::{anyhow, bail};
+use axum::Router;
+use futures_util::FutureExt as _;
+use futures_util::future::join_all;
 use rustls::server::danger::ClientCertVerifier;
 use tidegate_base::config::ListenAddr;
 use tidegate_base::{config, tls};
-use tidegate_dsh::access::endpoint::TlsPorts;
+use tidegate_feature::routes::OwnListeners;
+use tidegate_feature::{BoundListeners, Features, Gateway};
 use tidegate_server::http::accept::ConnectionLimits;
 use tidegate_server::http::listener::HttpListener;
 use tidegate_server::http::response_budget::ResponseBudget;
 use tidegate_server::http::router_bypass::HttpHandlers;
 use tidegate_server::mqtt::MqttServer;
 use tidegate_server::mqtt::listener::MqttListener;
-use tokio_util::sync::CancellationToken;
 
 use super::errors::StartErrors;
 use super::listener_tls::ListenerTls;
 use super::network_banner;
+use super::restart::Restart;
 
 /// Used if no MQTT address is configured and the port is free.
 const DEFAULT_MQTT_ADDR: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1883);
@@ -29,46 +33,65 @@ const INFLUXDB_PORT: u16 = 8086;
 pub(super) struct Listeners {
     http: Option<HttpListener>,
     https: Option<HttpListener>,
-    influx: Option<HttpListener>,
-    influxs: Option<HttpListener>,
+    own: Vec<OwnListener>,
     mqtt: Option<MqttListener>,
     mqtts: Option<MqttListener>,
     pub(super) tls: Arc<ListenerTls>,
 }
 
+/// A listener that serves only one feature.
+struct OwnListener {
+    name: String,
+    listener: HttpListener,
+    router: fn(&Gateway) -> Router,
+}
+
 impl Listeners {
     /// Binds addresses that [`check_addresses`] has accepted. The error lists all that cannot be bound.
-    pub(super) async fn bind(config: &config::Config, tls: ListenerTls) -> anyhow::Result<Self> {
-        let config::Config { http, mqtt, influx, .. } = config;
+    pub(super) async fn bind(
+        config: &config::Config,
+        features: Features,
+        previous: &Restart,
+        tls: ListenerTls,
+    ) -> anyhow::Result<Self> {
+        let config::Config { http, mqtt, .. } = config;
         let tls = Arc::new(tls);
-        let mut listeners = Self { http: None, https: None, influx: None, influxs: None, mqtt: None, mqtts: None, tls };
+        let mut listeners = Self { http: None, https: None, own: Vec::new(), mqtt: None, mqtts: None, tls };
         let mut errors = StartErrors::default();
         if let Some(addr) = http.addr.socket_addr() {
             warn_if_exposed("HTTP", addr);
-            let bound = HttpListener::bind(addr, None).await;
+            let bound = HttpListener::bind(previous.keep_port("http", addr), None).await;
             listeners.http =
                 errors.check(bound.map_err(|error| listen_error(addr, "http.addr or serve --http", &error)));
         }
         if let Some(addr) = http.https_addr.socket_addr() {
-            let bound = HttpListener::bind(addr, listeners.tls.certificate().map(tls::acceptor)).await;
+            let bound =
+                HttpListener::bind(previous.keep_port("https", addr), listeners.tls.certificate().map(tls::acceptor))
+                    .await;
             listeners.https =
                 errors.check(bound.map_err(|error| listen_error(addr, "http.https_addr or --https", &error)));
         }
-        if let Some(addr) = influx.addr.socket_addr() {
-            warn_if_exposed("HTTP", addr);
-            let bound = HttpListener::bind(addr, None).await;
-            listeners.influx = errors.check(bound.map_err(|error| listen_error(addr, "influx.addr", &error)));
-        }
-        if let Some(addr) = influx.https_addr.socket_addr() {
-            let bound = HttpListener::bind(addr, listeners.tls.certificate().map(tls::acceptor)).await;
-            listeners.influxs = errors.check(bound.map_err(|error| listen_error(addr, "influx.https_addr", &error)));
+        for OwnListeners { name, addresses, router } in features.own_listeners() {
+            let [plain, secure] = addresses(config).map(ListenAddr::socket_addr);
+            if let Some(addr) = plain {
+                warn_if_exposed("HTTP", addr);
+            }
+            let acceptor = listeners.tls.certificate().map(tls::acceptor);
+            for (addr, suffix, key, acceptor) in [(plain, "", "addr", None), (secure, "s", "https_addr", acceptor)] {
+                let Some(addr) = addr else { continue };
+                let key = format!("{name}.{key}");
+                let name = format!("{name}{suffix}");
+                let bound = HttpListener::bind(previous.keep_port(&name, addr), acceptor).await;
+                let listener = errors.check(bound.map_err(|error| listen_error(addr, &key, &error)));
+                listeners.own.extend(listener.map(|listener| OwnListener { name, listener, router }));
+            }
         }
         if let Some(addr) = mqtt.mqtts_addr.and_then(ListenAddr::socket_addr) {
             let verifier =
                 listeners.tls.files.client_cas.clone().map(|verifier| verifier as Arc<dyn ClientCertVerifier>);
             let certificate = listeners.tls.certificate();
             let acceptor = certificate.map(|certificate| tls::mqtt_acceptor(certificate, verifier));
-            let bound = MqttListener::bind(addr, acceptor).await;
+            let bound = MqttListener::bind(previous.keep_port("mqtts", addr), acceptor).await;
             listeners.mqtts =
                 errors.check(bound.map_err(|error| listen_error(addr, "mqtt.mqtts_addr or --mqtts", &error)));
         } else if mqtt.client_ca.is_some() {
@@ -76,7 +99,7 @@ impl Listeners {
         }
         if let Some(addr) = mqtt.addr.and_then(ListenAddr::socket_addr) {
             warn_if_exposed("MQTT", addr);
-            let bound = MqttListener::bind(addr, None).await;
+            let bound = MqttListener::bind(previous.keep_port("mqtt", addr), None).await;
             listeners.mqtt =
                 errors.check(bound.map_err(|error| listen_error(addr, "mqtt.addr or serve --mqtt", &error)));
         }
@@ -140,7 +163,7 @@ impl Listeners {
     }
 
     /// Lists the listeners as in `http 127.0.0.1:8080`, and notes if the default MQTT port was taken.
-    pub(super) fn summary(&self, configured: Option<ListenAddr>) -> String {
+    fn summary(&self, configured: Option<ListenAddr>) -> String {
         let missing_mqtt_note =
             (self.mqtt.is_none() && configured.is_none()).then(|| format!("no mqtt: {DEFAULT_MQTT_ADDR} was in use"));
         self.addresses()
@@ -150,53 +173,51 @@ impl Listeners {
             .join(", ")
     }
 
-    fn addresses(&self) -> impl Iterator<Item = (&'static str, SocketAddr)> {
+    fn addresses(&self) -> impl Iterator<Item = (&str, SocketAddr)> {
         let addresses = [
             ("http", self.http.as_ref().map(|listener| listener.addr)),
             ("https", self.https.as_ref().map(|listener| listener.addr)),
             ("mqtt", self.mqtt.as_ref().map(|listener| listener.addr)),
             ("mqtts", self.mqtts.as_ref().map(|listener| listener.addr)),
-            ("influx", self.influx.as_ref().map(|listener| listener.addr)),
-            ("influxs", self.influxs.as_ref().map(|listener| listener.addr)),
         ];
-        addresses.into_iter().filter_map(|(name, addr)| Some((name, addr?)))
+        let own = self.own.iter().map(|own| (own.name.as_str(), own.listener.addr));
+        addresses.into_iter().filter_map(|(name, addr)| Some((name, addr?))).chain(own)
     }
 
-    /// The TLS ports to advertise to clients. A non-zero `mqtts` overrides the bound MQTT port.
-    pub(super) fn tls_ports(&self, mqtts_port: u16) -> TlsPorts {
-        let bound_port = self.mqtts.as_ref().map(|listener| listener.addr.port());
-        let mqtts_port = if mqtts_port == 0 { bound_port } else { Some(mqtts_port) };
-        TlsPorts { https: self.https.as_ref().map(|listener| listener.addr.port()), mqtts: mqtts_port }
+    /// What the gateway and its features know of the listeners.
+    pub(super) fn describe(&self, config: &config::Config) -> BoundListeners {
+        BoundListeners {
+            summary: self.summary(config.mqtt.addr),
+            https_port: self.https.as_ref().map(|listener| listener.addr.port()),
+            mqtts_port: self.mqtts.as_ref().map(|listener| listener.addr.port()),
+            local_ca: self.tls.local_ca.clone(),
+            certificate_files: self.tls.files.clone(),
+        }
     }
 
-    /// Serves on all listeners until `stop` is cancelled and in-flight requests have completed.
+    /// Serves on all listeners until the gateway is closing and in-flight requests have completed.
     pub(super) async fn serve(
         self,
+        app: Arc<Gateway>,
         handlers: HttpHandlers,
-        influx_handlers: HttpHandlers,
         mqtt: MqttServer,
         limits: ConnectionLimits,
         response_budget: ResponseBudget,
-        stop: CancellationToken,
     ) {
-        let serve = async |listener: Option<HttpListener>, handlers: HttpHandlers| {
-            if let Some(listener) = listener {
-                listener.serve(handlers, limits.clone(), response_budget.clone(), stop.clone()).await;
-            }
-        };
-        let serve_mqtt = async |listener: Option<MqttListener>| {
-            if let Some(listener) = listener {
-                listener.serve(mqtt.clone(), limits.clone(), stop.clone()).await;
-            }
-        };
-        tokio::join!(
-            serve(self.http, handlers.clone()),
-            serve(self.https, handlers),
-            serve(self.influx, influx_handlers.clone()),
-            serve(self.influxs, influx_handlers),
-            serve_mqtt(self.mqtt),
-            serve_mqtt(self.mqtts)
-        );
+        let mut http: Vec<_> =
+            self.http.into_iter().chain(self.https).map(|listener| (listener, handlers.clone())).collect();
+        for OwnListener { listener, router, .. } in self.own {
+            http.push((listener, HttpHandlers { router: router(&app), fast_routes: Arc::default() }));
+        }
+        let mut serving = Vec::new();
+        for (listener, handlers) in http {
+            serving
+                .push(listener.serve(handlers, limits.clone(), response_budget.clone(), app.closing.clone()).boxed());
+        }
+        for listener in self.mqtt.into_iter().chain(self.mqtts) {
+            serving.push(listener.serve(mqtt.clone(), limits.clone(), app.closing.clone()).boxed());
+        }
+        join_all(serving).await;
     }
 }
 
@@ -240,24 +261,25 @@ async fn bind_default_mqtt() -> Option<MqttListener> {
 }
 
 /// Applies `network.tls`, even if `http.addr` is left over from before or comes from the container image.
-pub(super) fn close_plain_http(config: &mut config::Config, errors: &mut StartErrors) {
+pub(super) fn close_plain_http(config: &mut config::Config, features: Features, errors: &mut StartErrors) {
     let exposed = |listener: ListenAddr| listener.socket_addr().filter(|addr| !addr.ip().to_canonical().is_loopback());
     if let Some(addr) = exposed(config.http.addr) {
         config.http.addr = ListenAddr::At((Ipv4Addr::LOCALHOST, addr.port()).into());
     }
-    // If this listener just moved, its writers would lose data unnoticed.
-    if let Some(addr) = exposed(config.influx.addr) {
-        errors.add(anyhow!(
-            "influx.addr {addr} is plain HTTP, which --tls closes to the network: set influx.https_addr instead, or \
-             let its clients use the path /influx of the HTTPS port"
-        ));
-        config.influx.addr = ListenAddr::Off;
+    // If these listeners just moved, their writers would lose data unnoticed.
+    for OwnListeners { name, addresses, .. } in features.own_listeners() {
+        if let Some(addr) = exposed(addresses(config)[0]) {
+            errors.add(anyhow!(
+                "{name}.addr {addr} is plain HTTP, which --tls closes to the network: set {name}.https_addr instead, or \
+                 let its clients use the path /{name} of the HTTPS port"
+            ));
+        }
     }
 }
 
 /// Checks that there is something to serve, and that nothing is exposed by accident.
-pub(super) fn check_addresses(config: &config::Config, errors: &mut StartErrors) {
-    let config::Config { http, mqtt, influx, .. } = config;
+pub(super) fn check_addresses(config: &config::Config, features: Features, errors: &mut StartErrors) {
+    let config::Config { http, mqtt, .. } = config;
     if let Some(addr) = http.addr.socket_addr() {
         let alternative = "serve HTTPS (serve --lan --tls, or http.https_addr)";
         errors.check(check_plaintext_allowed("http.addr", "http", addr, http.allow_plain, alternative));
@@ -268,9 +290,11 @@ pub(super) fn check_addresses(config: &config::Config, errors: &mut StartErrors)
         let alternative = "serve MQTT over TLS (serve --lan --tls, or mqtt.mqtts_addr)";
         errors.check(check_plaintext_allowed("mqtt.addr", "mqtt", addr, mqtt.allow_plain, alternative));
     }
-    if let Some(addr) = influx.addr.socket_addr() {
-        let alternative = "set influx.https_addr, use the path /influx of http.https_addr";
-        errors.check(check_plaintext_allowed("influx.addr", "http", addr, http.allow_plain, alternative));
+    // With `network.tls`, `close_plain_http` has refused these.
+    for OwnListeners { name, addresses, .. } in features.own_listeners().filter(|_| !config.network.tls) {
+        let Some(addr) = addresses(config)[0].socket_addr() else { continue };
+        let alternative = format!("set {name}.https_addr, use the path /{name} of http.https_addr");
+        errors.check(check_plaintext_allowed(&format!("{name}.addr"), "http", addr, http.allow_plain, &alternative));
     }
 }
 
@@ -303,6 +327,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
+    use crate::features::FEATURES;
 
     #[test]
     fn wildcard_address_is_shown_as_loopback() {
@@ -322,9 +347,9 @@ mod tests {
 
     #[tokio::test]
     async fn summary_reports_missing_mqtt_unless_disabled() {
-        let mut config = config::Config::default();
+        let mut config = config::Config::for_profile(&FEATURES.settings(), config::Profile::Standard);
         (config.http.addr, config.mqtt.addr) = ("127.0.0.1:0".parse().unwrap(), Some(ListenAddr::Off));
-        let listeners = Listeners::bind(&config, ListenerTls::default()).await.unwrap();
+        let listeners = Listeners::bind(&config, FEATURES, &Restart::default(), ListenerTls::default()).await.unwrap();
         let http = format!("http {}", listeners.http.as_ref().unwrap().addr);
         assert_eq!(listeners.summary(Some(ListenAddr::Off)), http);
         assert_eq!(listeners.summary(None), format!("{http}, no mqtt: 127.0.0.1:1883 was in use"));
@@ -332,12 +357,12 @@ mod tests {
 
     #[test]
     fn tls_closes_plain_http_that_was_allowed() {
-        let mut config = config::Config::default();
+        let env = [("TIDEGATE_INFLUX__ADDR".to_owned(), "0.0.0.0:8086".to_owned())];
+        let mut config = config::Config::load(&FEATURES.settings(), None, env.into_iter()).unwrap();
         config.http.allow_plain = true;
         config.http.addr = "0.0.0.0:81".parse().unwrap();
-        config.influx.addr = "0.0.0.0:8086".parse().unwrap();
         let mut errors = StartErrors::default();
-        close_plain_http(&mut config, &mut errors);
+        close_plain_http(&mut config, FEATURES, &mut errors);
         assert_eq!(config.http.addr, "127.0.0.1:81".parse().unwrap());
         assert!(errors.into_result().unwrap_err().to_string().contains("use the path /influx"));
     }
@@ -353,10 +378,10 @@ mod tests {
             (&[("TIDEGATE_INFLUX__ADDR", "0.0.0.0:8086")], "influx.addr 0.0.0.0:8086 is not on loopback"),
         ] {
             let env = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-            let config = config::Config::load(None, env).unwrap();
+            let config = config::Config::load(&FEATURES.settings(), None, env).unwrap();
             let mut errors = StartErrors::default();
-            check_addresses(&config, &mut errors);
-            ListenerTls::load(&config, false, &mut errors);
+            check_addresses(&config, FEATURES, &mut errors);
+            ListenerTls::load(&config, FEATURES, false, &mut errors);
             let error = format!("{:#}", errors.into_result().unwrap_err());
             assert!(error.contains(reason), "{error}");
         }

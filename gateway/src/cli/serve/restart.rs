@@ -6,7 +6,6 @@ use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
 use serde::{Deserialize, Serialize};
-use tidegate_base::config::{Config, ListenAddr};
 use tidegate_base::process::current_process::executable_path;
 use tidegate_store::DiskFault;
 
@@ -33,25 +32,12 @@ impl Restart {
         serde_json::from_str(&json).unwrap_or_default()
     }
 
-    /// Gives each listener with port 0 the port that its clients know.
-    pub(super) fn keep_ports(&self, config: &Config) -> Config {
-        let mut config = config.clone();
-        let listeners = [
-            ("http", Some(&mut config.http.addr)),
-            ("https", Some(&mut config.http.https_addr)),
-            ("mqtt", config.mqtt.addr.as_mut()),
-            ("mqtts", config.mqtt.mqtts_addr.as_mut()),
-            ("influx", Some(&mut config.influx.addr)),
-            ("influxs", Some(&mut config.influx.https_addr)),
-        ];
-        for (name, listener) in listeners {
-            if let (Some(ListenAddr::At(addr)), Some(bound)) = (listener, self.addresses.get(name))
-                && addr.port() == 0
-            {
-                addr.set_port(bound.port());
-            }
+    /// Gives a listener with port 0 the port that its clients know.
+    pub(super) fn keep_port(&self, listener: &str, mut addr: SocketAddr) -> SocketAddr {
+        if let Some(bound) = self.addresses.get(listener).filter(|_| addr.port() == 0) {
+            addr.set_port(bound.port());
         }
-        config
+        addr
     }
 
     /// Replaces this process. Returns only if that fails.

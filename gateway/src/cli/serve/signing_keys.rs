@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use tidegate_admin::monitoring::losses::UnacknowledgedLosses;
+use tidegate_monitoring::losses::UnacknowledgedLosses;
 use tidegate_server::access::{KeyError, KeyKind, SigningKey};
 
 /// Fails for an error that replacing the key would not fix, such as unsafe permissions, before

@@ -5,13 +5,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{anyhow, bail};
-use tidegate_admin::AdminState;
-use tidegate_admin::revisions::record_startup_file;
-use tidegate_admin::site_file::source::{InvalidSiteFile, SiteFile};
-use tidegate_admin::site_file::{SiteFileError, apply_at_startup, has_stored_setup};
 use tidegate_base::config::{Config, OnSiteError};
 use tidegate_base::text::shorten;
+use tidegate_feature::Gateway;
 use tidegate_server::access::DEFAULT_TENANT;
+use tidegate_site_file::source::{InvalidSiteFile, SiteFile};
+use tidegate_site_file::{SiteFileError, SiteFiles, apply_at_startup, has_stored_setup};
 
 use super::args::ServeArgs;
 use crate::cli::site_file::apply::change_lines;
@@ -85,7 +84,7 @@ fn validate(file: SiteFile) -> StartupSiteFile {
 }
 
 /// Fails only if the gateway must not start.
-pub(super) async fn apply(app: &Arc<AdminState>, site: StartupSiteFile) -> anyhow::Result<()> {
+pub(super) async fn apply(app: &Arc<Gateway>, site: StartupSiteFile) -> anyhow::Result<()> {
     let Err(error) = try_apply(app, site).await else { return Ok(()) };
     // A full or failing store is no error of the file, and must not keep the stored rules from running.
     let is_store_error = app.writer.is_rejecting() && !error.is::<InvalidSiteFile>();
@@ -97,7 +96,7 @@ pub(super) async fn apply(app: &Arc<AdminState>, site: StartupSiteFile) -> anyho
         return Err(error);
     }
     // An interrupted file has its own problem, which ends when the gateway has applied the rest.
-    if app.unfinished_site_files.has_journal(&DEFAULT_TENANT.into()) && !error.is::<InvalidSiteFile>() {
+    if app.state::<SiteFiles>().unfinished.has_journal(&DEFAULT_TENANT.into()) && !error.is::<InvalidSiteFile>() {
         tracing::error!(%error, "the site file is applied only in part");
         return Ok(());
     }
@@ -108,19 +107,14 @@ pub(super) async fn apply(app: &Arc<AdminState>, site: StartupSiteFile) -> anyho
     };
     tracing::error!(reason, "cannot apply the site file; running with the stored setup");
     let reason = shorten(&reason, MAX_REASON_CHARS);
-    *app.site_file_error.lock() =
+    *app.state::<SiteFiles>().startup_error.lock() =
         Some(format!("running with the stored setup; correct the file and apply it: {reason}"));
     Ok(())
 }
 
-async fn try_apply(app: &Arc<AdminState>, site: StartupSiteFile) -> anyhow::Result<()> {
+async fn try_apply(app: &Arc<Gateway>, site: StartupSiteFile) -> anyhow::Result<()> {
     let mut file = site.map_err(print_errors)?;
-    let for_revisions = app.config.rollouts.accept_from.is_some().then(|| file.site.clone());
-    let result = apply_at_startup(app, file.site.take(), file.hash).await;
-    if let Some(document) = for_revisions.filter(|_| matches!(result, Ok(_) | Err(SiteFileError::Postponed))) {
-        record_startup_file(app, &document).await.map_err(|error| anyhow!("cannot record the site file: {error}"))?;
-    }
-    match result {
+    match apply_at_startup(app, file.site.take(), file.hash).await {
         Ok(report) => {
             let changes = change_lines(&report);
             for change in &changes {

@@ -5,13 +5,15 @@ use std::path::PathBuf;
 use clap::Args;
 use hyper::Method;
 use serde_json::Value;
-use tidegate_admin::site_file::source::SiteFile;
-use tidegate_admin::site_file::{DocumentErrors, FieldError, ItemKind, ReportedChange, SITE_FILE_PATH, SiteFileReport};
 use tidegate_engine::audit::FieldChange;
-use tidegate_server::http::open_enum::OpenEnum;
+use tidegate_feature::site_file::ItemKind;
+use tidegate_feature::site_file::field_errors::{DocumentErrors, FieldError};
+use tidegate_site_file::source::SiteFile;
+use tidegate_site_file::{ReportedChange, SITE_FILE_PATH, SiteFileReport};
 
 use super::print_errors;
-use crate::cli::client::{self, ClientArgs, decode};
+use crate::cli::client;
+use crate::cli::client::{ClientArgs, decode};
 use crate::cli::input_commands::warn_of_shared_filters;
 use crate::cli::rule_targets::ask_for_consent;
 use crate::cli::terminal::{eprint, print};
@@ -64,10 +66,10 @@ async fn apply(args: ApplyArgs) -> anyhow::Result<()> {
     );
     // A file with errors is only checked, so that one run shows the errors that the gateway finds too.
     let hash = file.hash.map(|hash| format!("&fileHash={hash}")).unwrap_or_default();
-    // An earlier gateway refuses these parameters.
-    let keep = if keep { "&keep=true" } else { "" };
-    let ignore = if ignore_unconfirmed { "&ignoreUnconfirmed=true" } else { "" };
-    let path = format!("{SITE_FILE_PATH}?dryRun={}&prune={prune}{keep}{ignore}{hash}", dry_run || file.has_errors());
+    let dry_run = dry_run || file.has_errors();
+    let path = format!(
+        "{SITE_FILE_PATH}?dryRun={dry_run}&prune={prune}&keep={keep}&ignoreUnconfirmed={ignore_unconfirmed}{hash}"
+    );
     let request = async { gateway.client()?.send_unlimited(Method::PUT, &path, file.site.to_string().into()).await };
     let response: anyhow::Result<Value> = request.await;
     let gateway_errors = response.as_ref().err().and_then(field_errors).unwrap_or_default();
@@ -106,7 +108,7 @@ fn result_lines(report: &SiteFileReport, dry_run: bool, prune: bool) -> Vec<Stri
         count => format!("{count} changes"),
     };
     summary.push_str(&format!(", {} unchanged", report.unchanged));
-    let kept: Vec<_> = report.not_in_file.iter().map(|item| describe_item(&item.kind, &item.name)).collect();
+    let kept: Vec<_> = report.not_in_file.iter().map(|item| describe_item(item.kind, &item.name)).collect();
     if !kept.is_empty() {
         let reason =
             if prune { "because you may not delete them, or they are in use or shared" } else { "without --prune" };
@@ -121,7 +123,7 @@ pub(in crate::cli) fn change_lines(report: &SiteFileReport) -> Vec<String> {
     let describe = |ReportedChange { action, kind, name, fields, note, .. }: &ReportedChange| {
         let fields = if fields.is_empty() { String::new() } else { format!(": {}", fields.join(", ")) };
         let note = note.as_ref().map(|note| format!(" ({note})")).unwrap_or_default();
-        format!("{action} {}{fields}{note}", describe_item(kind, name))
+        format!("{action} {}{fields}{note}", describe_item(*kind, name))
     };
     report.changes.iter().map(describe).collect()
 }
@@ -132,10 +134,10 @@ fn value_line(FieldChange { field, old, new }: &FieldChange) -> Option<String> {
     (old != new).then(|| format!("  {field}: {} -> {}", text(old), text(new)))
 }
 
-fn describe_item(kind: &OpenEnum<ItemKind>, name: &str) -> String {
+fn describe_item(kind: ItemKind, name: &str) -> String {
     match kind {
-        OpenEnum::Known(ItemKind::MqttPermissions) => format!("MQTT permissions of {name}"),
-        OpenEnum::Known(ItemKind::DeviceSettings) => format!("settings of {name}"),
+        ItemKind::MqttPermissions => format!("MQTT permissions of {name}"),
+        ItemKind::DeviceSettings => format!("settings of {name}"),
         _ => format!("{kind} {name}"),
     }
 }

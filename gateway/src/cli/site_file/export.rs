@@ -8,9 +8,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use serde_json::Value;
-use tidegate_admin::site_file::toml_writer::{format_site_file, secret_variables};
-use tidegate_admin::site_file::{FILE_SECTIONS, PLUGIN_CONTENT, SITE_FILE_PATH};
 use tidegate_base::telemetry::escape_controls;
+use tidegate_site_file::toml_writer::{format_site_file, secret_variables};
+use tidegate_site_file::{FILE_SECTIONS, PLUGIN_CONTENT, SITE_FILE_PATH};
 
 use crate::cli::client::ClientArgs;
 use crate::cli::terminal::{eprint, print, text};

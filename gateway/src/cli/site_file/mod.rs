@@ -2,8 +2,9 @@
 
 pub(super) mod apply;
 pub(super) mod export;
+pub(super) mod schema;
 
-use tidegate_admin::site_file::source::InvalidSiteFile;
+use tidegate_site_file::source::InvalidSiteFile;
 
 use super::terminal::eprint;
 

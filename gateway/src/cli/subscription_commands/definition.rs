@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::ensure;
 use bytes::Bytes;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
@@ -14,11 +13,13 @@ use tidegate_core::api::Api;
 use tidegate_core::subscriptions::subscription::{check_extended_name, includes_states_by_default};
 
 use crate::cli::client::GatewayClient;
+use crate::cli::item::{ItemKind, SaveMode};
 use crate::cli::plugin::arguments::subscription_path;
 use crate::cli::plugin::ended_state::{ActivePlugins, EndedState};
 use crate::cli::selection::{Selection, SelectionOptions, explain_discard_state};
-use crate::cli::terminal::{eprint, print, text};
+use crate::cli::terminal::{eprint, text};
 
+pub(super) const SUBSCRIPTIONS: ItemKind = ItemKind { noun: "subscription", path: "/notification2/subscriptions" };
 /// The fields that `--reset` accepts. They are named as those of an output.
 const FIELDS: [&str; 7] = ["apis", "includeStates", "typeFilter", "device", "filters", "transforms", "onFault"];
 
@@ -136,11 +137,9 @@ pub(super) async fn create(client: &GatewayClient, args: &CreateArgs, json: bool
     // Both are checked before a file is uploaded.
     check_extended_name("the subscription's name", name)?;
     let existing =
-        client.get_all_pages(&format!("/notification2/subscriptions?subscription={name}"), "subscriptions").await?;
-    ensure!(
-        existing.iter().all(|other| other["context"] != "tenant" || other["nonPersistent"] != *non_persistent),
-        "the subscription {name} already exists; change it with `tidegate subscription update {name}`"
-    );
+        client.get_all_pages(&format!("{}?subscription={name}", SUBSCRIPTIONS.path), "subscriptions").await?;
+    let exists = existing.iter().any(|other| other["context"] == "tenant" && other["nonPersistent"] == *non_persistent);
+    SUBSCRIPTIONS.check(SaveMode::Create, name, exists)?;
     let mut definition = Definition {
         subscription: name.clone(),
         context: "tenant".to_owned(),
@@ -150,7 +149,7 @@ pub(super) async fn create(client: &GatewayClient, args: &CreateArgs, json: bool
     definition.reset("apis");
     let selection = selection.upload_files(client).await?;
     let created = definition.save(client, Method::POST, "/tidegate/v1/subscriptions", &selection).await?;
-    print_change("created", created, json)?;
+    SUBSCRIPTIONS.print_change("created", name, &created, json)?;
     if !json && !non_persistent {
         eprint(&format!("to receive its messages, try `tidegate listen --subscription {name} --subscriber me`"));
     }
@@ -175,12 +174,5 @@ pub(super) async fn update(client: &GatewayClient, args: &UpdateArgs, json: bool
     let path = format!("{}?discardState={discard_state}", subscription_path(&definition.id));
     let updated = definition.save(client, Method::PUT, &path, &selection).await.map_err(explain_discard_state)?;
     ended_state.print();
-    print_change("updated", updated, json)
-}
-
-fn print_change(verb: &str, subscription: Value, json: bool) -> anyhow::Result<()> {
-    if json {
-        return print(&[subscription]);
-    }
-    print(&[format!("{verb} the subscription {}", text(&subscription["subscription"]))])
+    SUBSCRIPTIONS.print_change("updated", text(&updated["subscription"]), &updated, json)
 }

@@ -5,19 +5,16 @@ mod definition;
 use anyhow::ensure;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use hyper::StatusCode;
 use serde_json::{Value, json};
-use tidegate_admin::api::plugins::canary_json::Canary;
-use tidegate_server::http::request::encode_path_segment;
+use tidegate_api::plugins::canary_json::Canary;
 
-use self::definition::{CreateArgs, UpdateArgs};
-use super::client::{ClientArgs, GatewayClient, decode};
+use self::definition::{CreateArgs, SUBSCRIPTIONS, UpdateArgs};
+use super::client::{ClientArgs, GatewayClient, decode, if_found};
 use super::output_commands::held::HeldCommand;
 use super::plugin::arguments::{subscription_path, versioned_name};
 use super::plugin::rollout;
 use super::terminal::{cell, labelled_lines, plugin_name, print, print_result, table, text};
 
-const SUBSCRIPTIONS_PATH: &str = "/notification2/subscriptions";
 const COLUMNS: [&str; 9] = ["ID", "QUEUE", "PERSISTENCE", "CONTEXT", "SOURCE", "APIS", "TYPES", "PLUGINS", "CANARY"];
 
 /// `tidegate subscription`
@@ -83,7 +80,7 @@ pub(crate) async fn run(SubscriptionArgs { gateway, json, command }: Subscriptio
 }
 
 async fn list(client: &GatewayClient, json: bool) -> anyhow::Result<()> {
-    let mut subscriptions = client.get_all_pages(SUBSCRIPTIONS_PATH, "subscriptions").await?;
+    let mut subscriptions = client.get_all_pages(SUBSCRIPTIONS.path, "subscriptions").await?;
     for subscription in &mut subscriptions {
         add_canary(client, subscription).await?;
     }
@@ -111,16 +108,15 @@ async fn delete(client: &GatewayClient, selection: SubscriptionSelection, json: 
     let report = |line: String| if json { Ok(()) } else { print(&[line]) };
     if let Some(id_or_name) = selection.id {
         let subscription = client.get_unlimited(&subscription_path(&id_or_name)).await?;
-        let id = encode_path_segment(text(&subscription["id"]));
-        client.delete(&format!("{SUBSCRIPTIONS_PATH}/{id}")).await?;
+        client.delete(&SUBSCRIPTIONS.item_path(text(&subscription["id"]))).await?;
         return report(format!("deleted subscription {id_or_name}"));
     }
     let queue = selection.queue.unwrap_or_default();
-    let mut subscriptions = client.get_all_pages(SUBSCRIPTIONS_PATH, "subscriptions").await?;
+    let mut subscriptions = client.get_all_pages(SUBSCRIPTIONS.path, "subscriptions").await?;
     subscriptions.retain(|entry| entry["subscription"] == *queue);
     ensure!(!subscriptions.is_empty(), "there is no subscription '{queue}'; `tidegate subscription list` lists them");
     for id in subscriptions.iter().map(|entry| text(&entry["id"])) {
-        client.delete(&format!("{SUBSCRIPTIONS_PATH}/{}", encode_path_segment(id))).await?;
+        client.delete(&SUBSCRIPTIONS.item_path(id)).await?;
         report(format!("deleted subscription {id} of queue {queue}"))?;
     }
     Ok(())
@@ -130,10 +126,8 @@ async fn add_canary(client: &GatewayClient, subscription: &mut Value) -> anyhow:
     if explicit_plugins(subscription).next().is_none() {
         return Ok(());
     }
-    match client.get(&rollout::canary_path(text(&subscription["id"]))).await {
-        Ok(canary) => subscription["canary"] = canary,
-        Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {}
-        Err(error) => return Err(error.into()),
+    if let Some(canary) = if_found(client.get(&rollout::canary_path(text(&subscription["id"]))).await)? {
+        subscription["canary"] = canary;
     }
     Ok(())
 }

@@ -1,8 +1,9 @@
 //! Shows how much a long command has read or written.
 
-use std::io::{self, Read, Write};
+use std::io;
+use std::io::{Read, Write};
 
-use tidegate_admin::monitoring::status::format_bytes;
+use tidegate_base::text::format_bytes;
 
 use super::show_progress;
 

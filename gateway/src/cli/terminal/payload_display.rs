@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use tidegate_admin::api::dead_letters::StoredMessage;
+use tidegate_api::dead_letters::StoredMessage;
 use tidegate_base::telemetry::escape_controls;
 
 /// Enough for a LoRaWAN uplink with its metadata.

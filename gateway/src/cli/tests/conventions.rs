@@ -125,3 +125,28 @@ fn the_file_to_write_is_called_output() {
         assert!(!has_option(&command, "out") || has_option(&command, "in"), "{path} has --out");
     }
 }
+
+/// Whether "topic" can mean an MQTT topic in the help of this command.
+fn uses_mqtt(path: &str) -> bool {
+    !["queue", "consumer", "subscription", "listen", "status", "tenant"].iter().any(|noun| path.starts_with(noun))
+}
+
+#[test]
+fn help_has_one_name_for_each_thing() {
+    for (path, command) in visible_commands() {
+        let mut retired = vec![("push consumer", "output"), ("world", "kind")];
+        if !uses_mqtt(&path) {
+            retired.extend([("topic", "queue"), ("subscriber", "consumer")]);
+        }
+        let mut texts = vec![command.get_about(), command.get_long_about()];
+        texts.extend(command.get_arguments().flat_map(|arg| [arg.get_help(), arg.get_long_help()]));
+        for text in texts.into_iter().flatten().map(ToString::to_string) {
+            // Options such as --world keep their names.
+            let words: Vec<_> = text.split_whitespace().filter(|word| !word.starts_with("--")).collect();
+            let prose = words.join(" ").to_lowercase();
+            for (word, replacement) in &retired {
+                assert!(!prose.contains(word), "{path}: write {replacement:?} instead of {word:?} in {text:?}");
+            }
+        }
+    }
+}

@@ -203,25 +203,31 @@ pub(super) fn free_variables(code: &[Instruction<'_>]) -> Vec<String> {
     free
 }
 
-/// Whether the template is text with paths and simple filters, or a choice between two texts by one of those.
-/// Released versions run these, and apply their `default`.
-pub(super) fn is_simple(source: &str, code: &[Instruction<'_>]) -> bool {
-    const FILTERS: [&str; 7] = ["is_defined", "string", "lower", "upper", "tojson", "to_json", "round"];
-    let is_choice = source.starts_with("{%") && source.matches("{%").count() == 3 && !source.contains("{{");
-    let has_simple_form = !source.contains("{#") && (is_choice || !source.contains("{%"));
-    has_simple_form
-        && code.iter().all(|instruction| match instruction {
-            Instruction::EmitRaw(_) | Instruction::Emit | Instruction::GetAttr(_) | Instruction::GetItem => true,
-            Instruction::Lookup(name) => matches!(*name, "value" | "value_json"),
-            Instruction::LoadConst(value) => value.as_object().is_none(),
-            Instruction::ApplyFilter(name, Some(1), _) if FILTERS.contains(name) => true,
-            Instruction::ApplyFilter("float" | "int" | "round", Some(1 | 2), _) => true,
-            Instruction::ApplyFilter("default", Some(2 | 3), _) | Instruction::ApplyFilter("truncate", Some(5), _) => {
-                true
-            }
-            Instruction::JumpIfFalse(_) | Instruction::Jump(_) => is_choice,
-            _ => false,
-        })
+/// Whether the template uses `default`, and otherwise only writes paths and converts their values. A calculation would
+/// turn the default into a number that looks like a reading.
+pub(super) fn has_default_on_plain_path(code: &[Instruction<'_>]) -> bool {
+    const FILTERS: &[&str] = &[
+        "default",
+        "is_defined",
+        "float",
+        "int",
+        "round",
+        "string",
+        "lower",
+        "upper",
+        "truncate",
+        "tojson",
+        "to_json",
+    ];
+    let is_plain = |instruction: &Instruction<'_>| match instruction {
+        Instruction::EmitRaw(_) | Instruction::Emit | Instruction::GetAttr(_) | Instruction::GetItem => true,
+        Instruction::Lookup(name) => matches!(*name, "value" | "value_json"),
+        Instruction::LoadConst(value) => value.as_object().is_none(),
+        Instruction::ApplyFilter(name, ..) => FILTERS.contains(name),
+        _ => false,
+    };
+    let is_default = |instruction: &Instruction<'_>| matches!(instruction, Instruction::ApplyFilter("default", ..));
+    code.iter().all(is_plain) && code.iter().any(is_default)
 }
 
 /// Whether the template can write a value between double quotes of its own.

@@ -182,7 +182,6 @@ fn variable(arguments: &Arguments<'_>) -> Result<Value, Error> {
 fn condition(arguments: &Arguments<'_>) -> Result<Value, Error> {
     trace::with(|trace| {
         trace.has_null_condition |= arguments.value.is_none();
-        trace.has_undefined_condition |= arguments.value.is_undefined();
         // A default that only chooses a branch does not get into the result.
         trace.has_default = false;
     });

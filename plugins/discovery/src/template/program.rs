@@ -60,8 +60,7 @@ pub(super) struct Program {
 struct Facts {
     paths: Vec<Vec<String>>,
     free_variables: Vec<String>,
-    is_simple: bool,
-    has_blocks: bool,
+    has_default_on_plain_path: bool,
     has_quoted_expression: bool,
 }
 
@@ -119,8 +118,7 @@ impl Program {
             facts = Facts {
                 paths: compile::paths(&code),
                 free_variables: compile::free_variables(&code),
-                is_simple: compile::is_simple(source, &code),
-                has_blocks: source.contains("{%"),
+                has_default_on_plain_path: compile::has_default_on_plain_path(&code),
                 has_quoted_expression: compile::has_quoted_expression(&code),
             };
             Ok::<_, String>(compile::instrument(&code))
@@ -149,8 +147,9 @@ impl Program {
         }
         let variables = Variables::new(scalar(Kind::Unquoted, text), json, others);
         let (output, trace) = self.run(variables, fuel - converter.fuel);
-        let result = self.interpret(output, &trace, fallback);
-        if !is_json && (self.facts.is_simple || matches!(result, Ok(None))) {
+        let fallback = if self.facts.has_default_on_plain_path && is_json { Fallback::Applies } else { fallback };
+        let result = interpret(output, &trace, fallback);
+        if !is_json && matches!(result, Ok(None)) {
             require_json(root)?;
         }
         if matches!(result, Ok(None)) {
@@ -176,7 +175,6 @@ impl Program {
             Ok(_) if trace.has_cut_text => {
                 Err(format!("its template writes a value of more than {MAX_TEXT_BYTES} bytes"))
             }
-            Ok(_) if self.facts.is_simple && trace.has_undefined_condition => Ok(None),
             Ok(payload) => Ok(Some(payload)),
         }
     }
@@ -216,52 +214,38 @@ impl Program {
         let output = match result {
             Err(error) => Err(error),
             Ok(()) if text.len() > MAX_OUTPUT_BYTES => Err(ErrorKind::OutOfFuel.into()),
-            Ok(()) if self.facts.is_simple && !self.facts.has_blocks => Ok(text),
             Ok(()) => Ok(text.trim().to_owned()),
         };
         (output, trace)
     }
+}
 
-    fn interpret(
-        &self,
-        output: Result<String, Error>,
-        trace: &Trace,
-        fallback: Fallback,
-    ) -> Result<Option<Datum>, String> {
-        let is_simple = self.facts.is_simple;
-        // After filters and operators, a field without a value looks like a missing one.
-        let operands = if is_simple { trace.recent.len().min(1) } else { trace.recent.len() };
-        let no_value = || trace.recent[..operands].iter().find_map(Field::no_value);
-        let text = match output {
-            Ok(text) => text,
-            Err(error) if error.kind() == ErrorKind::OutOfFuel => return Err(describe(&error)),
-            Err(error) if error.kind() == ErrorKind::UndefinedError => return Ok(no_value()),
-            Err(error) if is_simple => return Err(describe(&error)),
-            Err(_) if trace.has_missed => return Ok(None),
-            Err(error) => return no_value().map(Some).ok_or_else(|| describe(&error)),
-        };
-        // Jinja would take the second branch, and so show a switch as off that has never reported.
-        if is_simple && (trace.has_null_condition || trace.has_undefined_condition) {
-            return Ok(no_value());
+fn interpret(output: Result<String, Error>, trace: &Trace, fallback: Fallback) -> Result<Option<Datum>, String> {
+    // After filters and operators, a field without a value looks like a missing one.
+    let no_value = || trace.recent.iter().find_map(Field::no_value);
+    let text = match output {
+        Ok(text) => text,
+        Err(error) if error.kind() == ErrorKind::OutOfFuel => return Err(describe(&error)),
+        Err(error) if error.kind() == ErrorKind::UndefinedError => return Ok(no_value()),
+        Err(_) if trace.has_missed => return Ok(None),
+        Err(error) => return no_value().map(Some).ok_or_else(|| describe(&error)),
+    };
+    // Jinja would take the second branch of a condition, and so show a switch as off that has never reported.
+    if fallback == Fallback::IsNoReading {
+        if trace.is_missing || trace.has_written_default {
+            return Ok(None);
         }
-        if !is_simple && fallback == Fallback::IsNoReading {
-            if trace.is_missing || trace.has_written_default {
-                return Ok(None);
-            }
-            let has_used_null = trace.has_null_condition || trace.has_null_default;
-            if has_used_null && trace.recent.iter().any(|field| field.value.is_none()) {
-                return Ok(Some(Datum::null()));
-            }
+        let has_used_null = trace.has_null_condition || trace.has_null_default;
+        if has_used_null && trace.recent.iter().any(|field| field.value.is_none()) {
+            return Ok(Some(Datum::null()));
         }
-        Ok(match &trace.written {
-            None if is_simple => Some(Datum { kind: Kind::Unquoted, text }),
-            _ if text.is_empty() && is_simple => no_value(),
-            _ if text.is_empty() => trace.recent.last().and_then(Field::no_value),
-            _ if text == "None" && !is_simple => Some(Datum::null()),
-            Some(only) if only.text.trim() == text.trim() => Some(Datum { kind: only.kind, text }),
-            _ => Some(Datum { kind: Kind::Unquoted, text }),
-        })
     }
+    Ok(match &trace.written {
+        _ if text.is_empty() => trace.recent.last().and_then(Field::no_value),
+        _ if text == "None" => Some(Datum::null()),
+        Some(only) if only.text.trim() == text => Some(Datum { kind: only.kind, text }),
+        _ => Some(Datum { kind: Kind::Unquoted, text }),
+    })
 }
 
 fn describe(error: &Error) -> String {

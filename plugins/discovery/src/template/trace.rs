@@ -40,7 +40,6 @@ pub(super) struct Trace {
     pub(super) has_null_condition: bool,
     /// Whether a filter has put its default in place of `null`.
     pub(super) has_null_default: bool,
-    pub(super) has_undefined_condition: bool,
     /// The result of the last expression that was written.
     pub(super) written: Option<Datum>,
     pub(super) has_cut_text: bool,

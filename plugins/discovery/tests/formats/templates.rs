@@ -29,7 +29,7 @@ fn supported_templates_give_their_value() {
         ("{{ value_json.digits }}", json!("1.10")),
         ("{{ value_json.digits | float }}", json!(1.1)),
         ("{{ value_json.digits | int }}", json!(1)),
-        ("{{ value_json.null | float(-1) }}", json!(-1)),
+        ("{{ value_json.null | float(-1) }}", Value::Null),
         ("{{ value_json.no }}/{{ value_json.no | tojson | upper }}", json!("False/FALSE")),
         ("{{ value_json.no | default(3, true) }}", json!(3)),
         ("{{ value_json.absent | default('a|b') }}", json!("a|b")),
@@ -131,6 +131,30 @@ fn fallback_for_a_missing_field_is_no_reading() {
     ];
     for (template, expected) in cases {
         assert_eq!(&render(template), expected, "{template}");
+    }
+}
+
+#[test]
+fn default_applies_only_to_a_plain_path() {
+    assert_eq!(render("{{ value_json.x | default(2) | float | round(1) }}"), json!(2.0));
+    assert_eq!(render("{{ value_json.x | default(2) | multiply(3) }}"), json!({}));
+    assert_mentions(&render_state("{{ value_json.x | default(2) }}", "{oops")["notice"], "is not valid JSON");
+}
+
+#[test]
+fn templates_of_real_devices_treat_missing_fields_and_null_alike() {
+    let zigbee2mqtt = "{{ value_json.v | default('',True) | string | truncate(254, True, '', 0) }}";
+    let cases = [
+        (zigbee2mqtt, r#""idle""#, json!("idle")),
+        ("{% if value_json.v %}ON{% else %}OFF{% endif %}", "false", json!("OFF")),
+        ("{{ value_json['v'] | is_defined }}", "21.5", json!(21.5)),
+        ("{{ value_json.v | float }}", r#""21.5""#, json!(21.5)),
+        ("{{ value_json.v | round(1) }}", "21.54", json!(21.5)),
+    ];
+    for (template, field, expected) in cases {
+        assert_eq!(render_state(template, &format!(r#"{{"v":{field}}}"#)), expected, "{template}");
+        assert_eq!(render_state(template, r#"{"v":null}"#), Value::Null, "{template}");
+        assert_eq!(render_state(template, r#"{"other":1}"#), json!({}), "{template}");
     }
 }
 

@@ -5,8 +5,9 @@ use std::path::PathBuf;
 
 use serde_json::Value;
 
-use super::Config;
-use super::allowed_values::{ValueRule, rule_for};
+use super::allowed_values::ValueRule;
+use super::complete::Config;
+use super::section::Profile;
 use crate::secret::{REDACTED, text};
 
 impl Config {
@@ -14,8 +15,9 @@ impl Config {
     /// written as in a configuration file, without secrets.
     #[must_use]
     pub fn changed_settings(&self) -> BTreeMap<String, String> {
-        let mut defaults = Self::for_profile(self.limits.profile);
-        defaults.limits.profile = Self::default().limits.profile;
+        let sections: Vec<_> = self.features.iter().map(|section| section.description).collect();
+        let mut defaults = Self::for_profile(&sections, self.limits.profile);
+        defaults.limits.profile = Profile::Standard;
         defaults.adapt_to_engine(self.plugins.engine);
         let values = self.values();
         defaults.adapt_to_plugin_limits(|key| values.get(key)?.as_u64()?.try_into().ok());
@@ -27,21 +29,9 @@ impl Config {
     /// The files and folders that settings name and the gateway reads, by key.
     #[must_use]
     pub fn named_files(&self) -> BTreeMap<String, PathBuf> {
-        let paths = self.values().into_iter().filter(|(key, _)| matches!(rule_for(key), Some(ValueRule::Path)));
+        let paths = self.values().into_iter().filter(|(key, _)| matches!(self.rule_for(key), Some(ValueRule::Path)));
         let paths = paths.filter(|(key, _)| key != "backup.directory");
         paths.filter_map(|(key, value)| Some((key, value.as_str()?.into()))).collect()
-    }
-
-    /// All values by dotted key.
-    pub(super) fn values(&self) -> BTreeMap<String, Value> {
-        let sections = serde_json::to_value(self).unwrap_or_default();
-        let mut values = BTreeMap::new();
-        for (section, keys) in sections.as_object().into_iter().flatten() {
-            for (key, value) in keys.as_object().into_iter().flatten() {
-                values.insert(format!("{section}.{key}"), value.clone());
-            }
-        }
-        values
     }
 }
 
@@ -55,22 +45,16 @@ fn without_login(value: Value) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Profile;
 
     #[test]
     fn only_changes_are_listed_and_secrets_are_not() {
         assert_eq!(Config::default().changed_settings(), BTreeMap::new());
-        let mut config = Config::for_profile(Profile::Small);
-        config.kafka.password = Some("hunter2".into());
+        let mut config = Config::for_profile(&[], Profile::Small);
         config.http.public_url = Some("https://ann:hunter2@box".into());
         config.http.tls_key = Some("key.pem".into());
         let lines: Vec<_> = config.changed_settings().iter().map(|(key, value)| format!("{key} = {value}")).collect();
-        let expected = [
-            r#"http.public_url = "[redacted]""#,
-            r#"http.tls_key = "key.pem""#,
-            r#"kafka.password = "[redacted]""#,
-            r#"limits.profile = "small""#,
-        ];
+        let expected =
+            [r#"http.public_url = "[redacted]""#, r#"http.tls_key = "key.pem""#, r#"limits.profile = "small""#];
         assert_eq!(lines, expected);
         assert_eq!(config.named_files(), [("http.tls_key".to_owned(), "key.pem".into())].into());
     }

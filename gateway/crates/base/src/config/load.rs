@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 
 use ::config::{Config as Merged, Environment, File as FileSource, FileFormat, Map, Source, Value, ValueKind};
 
-use super::Config;
-use super::allowed_values::{ConfigSource, KEYS, ValueRule, nearest_key, rule_for};
+use super::allowed_values::{ConfigSource, ValueRule};
+use super::complete::Config;
+use super::section::{Profile, SettingsSection};
 use crate::text::file_kind::ExpectedFile;
 use crate::text::text_encoding::{MAX_FILE_BYTES, read_text};
 
@@ -75,37 +76,38 @@ impl Config {
     /// Merges the profile's defaults, `file` (TOML, at most 1 MiB) and the `TIDEGATE_<SECTION>__<KEY>` variables in
     /// `env`. Later sources win, and either `file` or `env` may select the profile. Variables without the double
     /// underscore, such as `TIDEGATE_URL`, are ignored, unless they look like a key with one underscore missing.
+    /// `sections` are those of the features.
     ///
     /// # Errors
     /// [`ConfigError`] names the first invalid value. The file is checked before the environment, each in key order.
-    pub fn load(file: Option<&Path>, env: impl Iterator<Item = (String, String)>) -> Result<Self, ConfigError> {
-        let (config, errors) = Self::load_valid_keys(file, env)?;
+    pub fn load(
+        sections: &[SettingsSection],
+        file: Option<&Path>,
+        env: impl Iterator<Item = (String, String)>,
+    ) -> Result<Self, ConfigError> {
+        let (config, errors) = Self::load_valid_keys(sections, file, env)?;
         errors.into_iter().next().map_or(Ok(config), Err)
-    }
-
-    /// Whether `name` is a section, or a key with its section.
-    #[must_use]
-    pub fn has_name(name: &str) -> bool {
-        is_section(name) || rule_for(name).is_some()
     }
 
     /// Like [`Config::load`], but skips invalid keys and returns their errors, so that the caller can look for more.
     pub fn load_valid_keys(
+        sections: &[SettingsSection],
         file: Option<&Path>,
         env: impl Iterator<Item = (String, String)>,
     ) -> Result<(Self, Vec<ConfigError>), ConfigError> {
+        let known = &Self::for_profile(sections, Profile::Standard);
         let mut errors = Vec::new();
         let mut values = match file {
-            Some(path) => read_file(path, &mut errors)?,
+            Some(path) => read_file(known, path, &mut errors)?,
             None => Vec::new(),
         };
-        values.extend(read_environment(env, &mut errors)?);
+        values.extend(read_environment(known, env, &mut errors)?);
         let mut builder = Merged::builder();
         for (key, value) in values {
             builder = builder.set_override(key, value).map_err(merge_error)?;
         }
         let explicit = builder.build().map_err(merge_error)?;
-        let mut defaults = Self::for_profile(explicit.get("limits.profile").unwrap_or_default());
+        let mut defaults = Self::for_profile(sections, explicit.get("limits.profile").unwrap_or_default());
         defaults.adapt_to_engine(explicit.get("plugins.engine").unwrap_or_default());
         defaults.adapt_to_plugin_limits(|key| explicit.get(key).ok());
         let is_lan = explicit.get_bool("network.lan").unwrap_or_default();
@@ -114,14 +116,22 @@ impl Config {
         } else if is_lan {
             defaults.open_to_lan();
         }
-        let defaults = Merged::try_from(&defaults).map_err(merge_error)?;
-        let merged = Merged::builder().add_source(defaults).add_source(explicit).build().map_err(merge_error)?;
-        Ok((merged.try_deserialize().map_err(merge_error)?, errors))
+        Ok((defaults.override_with(explicit).map_err(merge_error)?, errors))
+    }
+
+    fn override_with(self, explicit: Merged) -> Result<Self, ::config::ConfigError> {
+        let defaults = Merged::try_from(&self.to_json())?;
+        let merged = Merged::builder().add_source(defaults).add_source(explicit).build()?;
+        let mut features = self.features;
+        for section in &mut features {
+            section.values = (section.description.extract)(&merged)?;
+        }
+        Ok(Self { features, ..merged.try_deserialize()? })
     }
 }
 
 /// Returns the valid values of a file. A later value replaces an earlier one with the same key.
-fn read_file(path: &Path, errors: &mut Vec<ConfigError>) -> Result<Vec<(String, Value)>, ConfigError> {
+fn read_file(known: &Config, path: &Path, errors: &mut Vec<ConfigError>) -> Result<Vec<(String, Value)>, ConfigError> {
     let origin = path.display().to_string();
     let text = read_text(path, MAX_FILE_BYTES, &ExpectedFile::TOML);
     let text = text.map_err(|reason| ConfigError::Read { origin: origin.clone(), reason })?;
@@ -130,9 +140,9 @@ fn read_file(path: &Path, errors: &mut Vec<ConfigError>) -> Result<Vec<(String, 
         reason: without_source_excerpt(&error.to_string()),
     })?;
     let mut values = Vec::new();
-    flatten("", table, &mut values);
-    errors.extend(remove_invalid(&mut values, ConfigSource::File, |_| origin.clone()));
-    let resolved = resolve_relative_paths(path, &values).into_iter().map(|(key, path)| (key, Some(path)));
+    flatten(known, "", table, &mut values);
+    errors.extend(remove_invalid(known, &mut values, ConfigSource::File, |_| origin.clone()));
+    let resolved = resolve_relative_paths(known, path, &values).into_iter().map(|(key, path)| (key, Some(path)));
     let replacements: Vec<_> = resolved.chain(values.iter().filter_map(join_list)).collect();
     values.extend(replacements.into_iter().map(|(key, text)| (key, Value::from(text))));
     Ok(values)
@@ -140,15 +150,16 @@ fn read_file(path: &Path, errors: &mut Vec<ConfigError>) -> Result<Vec<(String, 
 
 /// Returns the valid values of the environment.
 fn read_environment(
+    known: &Config,
     env: impl Iterator<Item = (String, String)>,
     errors: &mut Vec<ConfigError>,
 ) -> Result<Vec<(String, Value)>, ConfigError> {
     let source = Environment::with_prefix("TIDEGATE")
         .prefix_separator("_")
         .separator(SEPARATOR)
-        .source(Some(config_variables(env, errors)));
+        .source(Some(config_variables(known, env, errors)));
     let mut values: Vec<_> = source.collect().map_err(merge_error)?.into_iter().collect();
-    errors.extend(remove_invalid(&mut values, ConfigSource::Environment, variable_origin));
+    errors.extend(remove_invalid(known, &mut values, ConfigSource::Environment, variable_origin));
     Ok(values)
 }
 
@@ -168,14 +179,16 @@ fn join_list((key, value): &(String, Value)) -> Option<(String, Option<String>)>
 
 /// Resolves relative paths against the directory of the configuration file, if they exist there but not in the working
 /// directory.
-fn resolve_relative_paths(file: &Path, values: &[(String, Value)]) -> Vec<(String, String)> {
+fn resolve_relative_paths(known: &Config, file: &Path, values: &[(String, Value)]) -> Vec<(String, String)> {
     let directory = file.parent().unwrap_or(Path::new(""));
     let resolve = |(key, value): &(String, Value)| {
         let ValueKind::String(text) = &value.kind else { return None };
         let path = Path::new(text);
         let resolved: PathBuf = directory.join(path);
-        let applies =
-            matches!(rule_for(key), Some(ValueRule::Path)) && path.is_relative() && !path.exists() && resolved.exists();
+        let applies = matches!(known.rule_for(key), Some(ValueRule::Path))
+            && path.is_relative()
+            && !path.exists()
+            && resolved.exists();
         applies.then(|| Some((key.clone(), resolved.into_os_string().into_string().ok()?))).flatten()
     };
     values.iter().filter_map(resolve).collect()
@@ -187,7 +200,11 @@ fn merge_error(error: ::config::ConfigError) -> ConfigError {
 }
 
 /// Selects the environment variables that are configuration keys.
-fn config_variables(env: impl Iterator<Item = (String, String)>, errors: &mut Vec<ConfigError>) -> Map<String, String> {
+fn config_variables(
+    known: &Config,
+    env: impl Iterator<Item = (String, String)>,
+    errors: &mut Vec<ConfigError>,
+) -> Map<String, String> {
     let mut variables = Map::new();
     for (name, value) in env {
         let Some(rest) = name.strip_prefix(PREFIX) else {
@@ -195,11 +212,11 @@ fn config_variables(env: impl Iterator<Item = (String, String)>, errors: &mut Ve
         };
         if rest.contains(SEPARATOR) {
             variables.insert(name, value);
-        } else if let Some((key, _)) = KEYS.iter().find(|(key, _)| rest.eq_ignore_ascii_case(&key.replace('.', "_"))) {
+        } else if let Some(key) = known.keys().find(|key| rest.eq_ignore_ascii_case(&key.name.replace('.', "_"))) {
             errors.push(ConfigError::UnknownKey {
                 origin: "the environment".into(),
                 key: name,
-                nearest: variable_name(key),
+                nearest: variable_name(key.name),
             });
         }
     }
@@ -215,24 +232,21 @@ fn variable_origin(key: &str) -> String {
 }
 
 /// Collects the values by dotted key. An empty unknown section counts as a value, so that its name is validated.
-fn flatten(prefix: &str, table: Map<String, Value>, values: &mut Vec<(String, Value)>) {
+fn flatten(known: &Config, prefix: &str, table: Map<String, Value>, values: &mut Vec<(String, Value)>) {
     for (name, value) in table {
         let key = if prefix.is_empty() { name } else { format!("{prefix}.{name}") };
         match value.kind {
-            ValueKind::Table(table) if !table.is_empty() || is_section(&key) => {
-                flatten(&key, table, values);
+            ValueKind::Table(table) if !table.is_empty() || known.has_section(&key) => {
+                flatten(known, &key, table, values);
             }
             _ => values.push((key, value)),
         }
     }
 }
 
-fn is_section(name: &str) -> bool {
-    KEYS.iter().any(|(key, _)| key.split_once('.').is_some_and(|(section, _)| section == name))
-}
-
 /// Removes the invalid values, and returns their errors in key order. `origin` describes where a key was set.
 fn remove_invalid(
+    known: &Config,
     values: &mut Vec<(String, Value)>,
     source: ConfigSource,
     origin: impl Fn(&str) -> String,
@@ -240,24 +254,24 @@ fn remove_invalid(
     values.sort_by(|(a, _), (b, _)| a.cmp(b));
     let mut errors = Vec::new();
     values.retain(|(key, value)| {
-        let is_valid = rule_for(key).is_some_and(|rule| rule.accepts(value, source));
+        let is_valid = known.rule_for(key).is_some_and(|rule| rule.accepts(value, source));
         if !is_valid && errors.len() < MAX_ERRORS_PER_SOURCE {
-            errors.push(explain_invalid(origin(key), key.clone(), value, source));
+            errors.push(explain_invalid(known, origin(key), key.clone(), value, source));
         }
         is_valid
     });
     errors
 }
 
-fn explain_invalid(origin: String, key: String, value: &Value, source: ConfigSource) -> ConfigError {
-    let Some(rule) = rule_for(&key) else {
-        if is_section(&key) {
+fn explain_invalid(known: &Config, origin: String, key: String, value: &Value, source: ConfigSource) -> ConfigError {
+    let Some(rule) = known.rule_for(&key) else {
+        if known.has_section(&key) {
             return ConfigError::Value { origin, key, expected: "a section".to_owned(), found: describe_value(value) };
         }
-        if let Some(elsewhere) = misplaced_key_hint(&key) {
+        if let Some(elsewhere) = misplaced_key_hint(known, &key) {
             return ConfigError::MisplacedKey { origin, key, elsewhere };
         }
-        let nearest = nearest_key(&key).to_owned();
+        let nearest = nearest_key(known, &key).to_owned();
         return ConfigError::UnknownKey { origin, key, nearest };
     };
     let found = match &value.kind {
@@ -273,33 +287,50 @@ fn explain_invalid(origin: String, key: String, value: &Value, source: ConfigSou
     ConfigError::Value { origin, key, expected: rule.to_string(), found }
 }
 
+/// The known key that is most similar to `key`, compared with and without its section.
+fn nearest_key(known: &Config, key: &str) -> &'static str {
+    let distance = |known_key: &&str| {
+        let name = known_key.split_once('.').map_or(*known_key, |(_, name)| name);
+        strsim::damerau_levenshtein(key, known_key).min(strsim::damerau_levenshtein(key, name))
+    };
+    known.keys().map(|key| key.name).min_by_key(distance).expect("invariant: there are keys")
+}
+
 /// A hint for an unknown key that users are likely to try, saying where the setting really is.
-fn misplaced_key_hint(key: &str) -> Option<&'static str> {
-    if key.split_once('.').is_some_and(|(section, rest)| is_section(section) && rule_for(rest).is_some()) {
+fn misplaced_key_hint(known: &Config, key: &str) -> Option<&'static str> {
+    if key.split_once('.').is_some_and(|(section, rest)| known.has_section(section) && known.rule_for(rest).is_some()) {
         return Some("a line belongs to the [section] above it, so write SECTION.KEY as KEY below [SECTION]");
     }
-    if is_of_site_file(key) {
+    if is_of_site_file(known, key) {
         return Some("it belongs in a site file, which `tidegate apply` and `serve --site` take");
     }
     let name = key.rsplit('.').next().unwrap_or(key).to_lowercase().replace(['-', '_'], "");
     match name.as_str() {
         "data" | "datadir" | "datadirectory" | "datapath" => Some("the data directory is set by the option --data"),
         "readyfile" => Some("use the option --ready-file"),
-        "password" | "adminpassword" if !key.to_lowercase().contains("kafka") => {
+        "password" | "adminpassword" if !mentions_section_with_secret(known, key) => {
             Some("TIDEGATE_ADMIN_PASSWORD sets the first password, and 'tidegate user password' changes it")
         }
         _ => None,
     }
 }
 
+fn mentions_section_with_secret(known: &Config, key: &str) -> bool {
+    let mentioned = known.sections().filter(|section| key.to_lowercase().contains(section.name));
+    mentioned.flat_map(|section| section.keys).any(|key| matches!(key.rule, ValueRule::Secret))
+}
+
 /// Whether an unknown key is from a site file. In the sections that both files have, a site file has a further level.
-fn is_of_site_file(key: &str) -> bool {
-    const SECTIONS: &str = "bridges charts destinations devices inputs outputs site streams subscriptions tables topics \
-                            variables";
+fn is_of_site_file(known: &Config, key: &str) -> bool {
+    const SECTIONS: &str =
+        "bridges charts destinations devices inputs outputs site subscriptions tables topics variables";
     let levels: Vec<_> = key.split('.').collect();
     match levels[..] {
         ["rules" | "plugins" | "retention", _, _, ..] | ["mqtt", "permissions", ..] => true,
-        [section, _, ..] => SECTIONS.split(' ').any(|known| known == section),
+        [section, _, ..] => {
+            let of_features = known.sections().flat_map(|section| section.site_file_sections).copied();
+            SECTIONS.split(' ').chain(of_features).any(|name| name == section)
+        }
         _ => false,
     }
 }
@@ -314,13 +345,7 @@ fn describe_rejected(rule: &ValueRule, value: &Value) -> String {
         (ValueRule::User, ValueKind::String(text)) if text.contains(':') => {
             "a name with a colon; leave out the password".to_owned()
         }
-        (ValueRule::Brokers, ValueKind::String(text)) if text.contains('@') => {
-            "an address with a login; use kafka.username and kafka.password for that".to_owned()
-        }
-        (ValueRule::Brokers, ValueKind::String(text)) if text.contains("://") => format!(
-            "{}; remove the prefix that ends in ://, and select the protocol with kafka.tls and kafka.sasl_mechanism",
-            describe_value(value)
-        ),
+        (ValueRule::List(rule), ValueKind::String(text)) => (rule.describe_rejected)(text, describe_value(value)),
         _ => describe_value(value),
     }
 }
@@ -341,20 +366,20 @@ mod tests {
     use std::io::Write as _;
 
     use super::*;
-    use crate::config::{LogFormat, Profile};
+    use crate::config::LogFormat;
 
     fn from_file(text: &str) -> Result<Config, ConfigError> {
         from_both(text, &[])
     }
 
     fn from_env(env: &[(&str, &str)]) -> Result<Config, ConfigError> {
-        Config::load(None, pairs(env))
+        Config::load(&[], None, pairs(env))
     }
 
     fn from_both(text: &str, env: &[(&str, &str)]) -> Result<Config, ConfigError> {
         let mut file = tempfile::Builder::new().prefix("tidegate-").suffix(".toml").tempfile().unwrap();
         file.write_all(text.as_bytes()).unwrap();
-        Config::load(Some(file.path()), pairs(env))
+        Config::load(&[], Some(file.path()), pairs(env))
     }
 
     fn pairs(env: &[(&str, &str)]) -> impl Iterator<Item = (String, String)> {
@@ -429,7 +454,7 @@ mod tests {
 
     #[test]
     fn profile_changes_only_defaults() {
-        let small = Config::for_profile(Profile::Small);
+        let small = Config::for_profile(&[], Profile::Small);
         assert_eq!(from_env(&[("TIDEGATE_LIMITS__PROFILE", "small")]).unwrap(), small);
         let text = "[limits]\nprofile = \"small\"\nbulk_bytes = 5";
         let config = from_both(text, &[("TIDEGATE_STORE__CACHE_BYTES", "8192000")]).unwrap();
@@ -470,7 +495,7 @@ mod tests {
     #[test]
     fn number_of_errors_is_limited() {
         let env = (0..=MAX_ERRORS_PER_SOURCE).map(|number| (format!("TIDEGATE_A{number}__DATA"), String::new()));
-        let (config, errors) = Config::load_valid_keys(None, env).unwrap();
+        let (config, errors) = Config::load_valid_keys(&[], None, env).unwrap();
         assert_eq!(config, Config::default());
         assert_eq!(errors.len(), MAX_ERRORS_PER_SOURCE);
     }
@@ -616,13 +641,13 @@ mod tests {
         std::fs::write(directory.path().join("Cargo.toml"), "").unwrap();
         let text = "\u{feff}[http]\ntls_cert = \"cert.pem\"\ntls_key = \"none.pem\"\n[push]\nca = \"Cargo.toml\"";
         std::fs::write(&file, text).unwrap();
-        let config = Config::load(Some(&file), pairs(&[])).unwrap();
+        let config = Config::load(&[], Some(&file), pairs(&[])).unwrap();
         assert_eq!(config.http.tls_cert, Some(directory.path().join("cert.pem")));
         assert_eq!(config.http.tls_key.as_deref(), Some(Path::new("none.pem")));
         assert_eq!(config.push.ca.as_deref(), Some(Path::new("Cargo.toml")), "the working directory comes first");
         let env = [("TIDEGATE_HTTP__TLS_CERT", "other.pem")];
         assert_eq!(
-            Config::load(Some(&file), pairs(&env)).unwrap().http.tls_cert.as_deref(),
+            Config::load(&[], Some(&file), pairs(&env)).unwrap().http.tls_cert.as_deref(),
             Some(Path::new("other.pem"))
         );
     }
@@ -666,22 +691,6 @@ mod tests {
     }
 
     #[test]
-    fn numeric_ranges_are_enforced_at_both_ends() {
-        for (key, rule) in KEYS {
-            let ValueRule::Number(range) = rule else { continue };
-            let set = |number: i128| from_env(&[(&variable_name(key), &number.to_string())]);
-            let (low, high) = (i128::from(*range.start()), i128::from(*range.end()));
-            assert!(set(low).is_ok() && set(high).is_ok(), "{key}");
-            for outside in [low - 1, high + 1] {
-                let error = set(outside).unwrap_err().to_string();
-                assert!(error.contains(key) && error.contains(&format!("from {low} to {high}")), "{error}");
-                let (section, name) = key.split_once('.').unwrap();
-                assert!(file_error(&format!("[{section}]\n{name} = {outside}")).contains(key));
-            }
-        }
-    }
-
-    #[test]
     fn error_truncates_a_long_value() {
         assert!(env_error("TIDEGATE_LOG__FORMAT", &"x".repeat(10_000)).len() < 300);
     }
@@ -695,13 +704,13 @@ mod tests {
 
     #[test]
     fn missing_oversized_or_binary_file_is_rejected() {
-        let error = Config::load(Some(Path::new("no/such/tidegate.toml")), pairs(&[])).unwrap_err().to_string();
+        let error = Config::load(&[], Some(Path::new("no/such/tidegate.toml")), pairs(&[])).unwrap_err().to_string();
         assert!(error.starts_with("cannot read no/such/tidegate.toml: "), "{error}");
         let long = "#".repeat(usize::try_from(MAX_FILE_BYTES).unwrap());
         assert!(from_file(&long).is_ok());
         assert!(file_error(&format!("{long}#")).contains("larger than 1 MiB"));
         let mut file = tempfile::NamedTempFile::new().unwrap();
         file.write_all(b"# M\xfcller").unwrap();
-        assert!(matches!(Config::load(Some(file.path()), pairs(&[])), Err(ConfigError::Read { .. })));
+        assert!(matches!(Config::load(&[], Some(file.path()), pairs(&[])), Err(ConfigError::Read { .. })));
     }
 }

@@ -1,19 +1,18 @@
 //! The section `rollouts`.
 
-use serde::{Deserialize, Serialize};
+use crate::settings;
 
-/// The `rollouts` section.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(deny_unknown_fields)]
-pub struct RolloutsConfig {
-    /// The name of the output whose central gateway may send revisions. **Anyone who controls that gateway then controls
-    /// this one.** If unset, the gateway takes no revisions.
-    pub accept_from: Option<String>,
-    /// The environment variables that a revision may read.
-    pub environment: Option<String>,
-    /// The files that a revision may read, such as a client's key, as absolute paths.
-    pub files: Option<String>,
+settings! {
+    /// See [Roll-outs](rollouts.md#at-a-site).
+    pub struct RolloutsConfig as "rollouts" {
+        /// The name of the output whose central gateway may send revisions. **Anyone who controls that gateway then
+        /// controls this one.** If unset, the gateway takes no revisions.
+        pub accept_from: Option<String> = None, Text;
+        /// The environment variables that a revision may read.
+        pub environment: Option<String> = None, Items;
+        /// The files that a revision may read, such as a client's key, as absolute paths.
+        pub files: Option<String> = None, Items;
+    }
 }
 
 impl RolloutsConfig {

@@ -32,7 +32,7 @@ pub struct Secret(String);
 
 impl Secret {
     /// For `serialize_with`, in a type that is only serialized to be shown.
-    pub(crate) fn serialize_redacted<S: Serializer>(secret: &Option<Self>, serializer: S) -> Result<S::Ok, S::Error> {
+    pub fn serialize_redacted<S: Serializer>(secret: &Option<Self>, serializer: S) -> Result<S::Ok, S::Error> {
         secret.as_ref().map(|_| REDACTED).serialize(serializer)
     }
 }

@@ -7,10 +7,11 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 use std::time::Instant;
 
-use metrics::{Counter, counter};
+use ::metrics::Counter;
 use parking_lot::Mutex;
 
 use super::log_escaping::escape;
+use super::metrics;
 use crate::message::Tenant;
 use crate::secret::names::possible_secret_start;
 
@@ -84,7 +85,7 @@ impl RefusalReason {
     }
 
     pub(super) fn counter(self) -> Counter {
-        counter!("tidegate_publications_refused_total", "reason" => self.as_str())
+        metrics::PUBLICATIONS_REFUSED.with(&[self.as_str()])
     }
 }
 

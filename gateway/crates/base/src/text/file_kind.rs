@@ -1,15 +1,17 @@
 //! Recognizes the kind of a file by its content, so that an error can name the actual kind and a remedy.
 //!
-//! Callers refuse a file before they parse it. So a text format is recognized only if the text cannot be a valid file
-//! of another format, and a text that is in doubt has no kind.
+//! Callers refuse a file before they parse it, so only unmistakable content has a kind. TOML, YAML and CSV have none:
+//! their parsers report what is wrong.
 
 use std::io;
+
+use infer::{Matcher, app, archive, odf};
+use serde::de::IgnoredAny;
 
 /// Enough of a file's start to recognize every binary kind.
 pub const SIGNATURE_BYTES: usize = 512;
 /// How much of a file is examined at most.
 const EXAMINED_BYTES: usize = 64 << 10;
-const TAR_SIGNATURE_OFFSET: usize = 257;
 
 /// A kind of file that a command takes, or that people confuse with one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,54 +54,74 @@ pub enum FileKind {
     Pem,
     /// An object, or a list of objects.
     Json,
-    /// TOML, or a similar format with sections.
-    Toml,
-    /// A mapping or a list in block style.
-    Yaml,
-    /// Rows with commas or semicolons.
-    Csv,
     /// A module in JavaScript or TypeScript.
     Script,
 }
 
 use FileKind::{
-    Backup, Binary, Component, Compressed, CoreModule, Csv, Document, Empty, Encrypted, Gzip, Html, Json, NativeCode,
-    Pem, Script, Spreadsheet, Sqlite, Tar, Toml, UnmarkedUtf16, Xml, Yaml, Zip,
+    Backup, Binary, Component, Compressed, CoreModule, Document, Empty, Encrypted, Gzip, Html, Json, NativeCode, Pem,
+    Script, Spreadsheet, Sqlite, Tar, UnmarkedUtf16, Xml, Zip,
 };
 
-/// The first bytes of each kind. They are long enough that no password starts with them by chance.
-const SIGNATURES: &[(&[u8], FileKind)] = &[
-    (b"\x1f\x8b", Gzip),
-    (b"BZh91AY&SY", Compressed("bzip2")),
-    (b"\xfd7zXZ\0", Compressed("xz")),
-    (b"\x28\xb5\x2f\xfd", Compressed("zstd")),
-    (b"7z\xbc\xaf\x27\x1c", Compressed("7-Zip")),
-    (b"PK\x03\x04", Zip),
-    (b"\xd0\xcf\x11\xe0", Spreadsheet),
-    (b"%PDF-1.", Document),
-    (b"{\\rtf1", Document),
-    (b"SQLite format 3\0", Sqlite),
+/// The first match decides. Some signatures are as short as `MZ`, so they count only in a file that is not text.
+const BINARY_SIGNATURES: &[(Matcher, FileKind)] = &[
     // A tar archive starts with the name of its first entry.
-    (b"manifest.json\0", Backup),
-    (b"age-encryption.org/", Encrypted),
-    (b"\0asm\x0d\0\x01\0", Component),
-    (b"\0asm\x01\0\0\0", CoreModule),
-    (b"\x7fELF", NativeCode),
-    (b"MZ\x90\0", NativeCode),
-    (b"MZx\0", NativeCode),
-    (b"\xcf\xfa\xed\xfe", NativeCode),
+    (|start| start.starts_with(b"manifest.json\0"), Backup),
+    (|start| start.starts_with(b"\0asm\x0d\0\x01\0"), Component),
+    (app::is_wasm, CoreModule),
+    (archive::is_gz, Gzip),
+    (archive::is_bz2, Compressed("bzip2")),
+    (archive::is_xz, Compressed("xz")),
+    // With more bytes, `infer` follows the lengths of frames, and a forged one can make it loop on a 32-bit system.
+    (|start| start.get(..4).is_some_and(archive::is_zst), Compressed("zstd")),
+    (archive::is_7z, Compressed("7-Zip")),
+    // `infer` knows an Excel workbook only if its entries are in a certain order.
+    (|start| archive::is_zip(start) && memchr::memmem::find(start, b"xl/work").is_some(), Spreadsheet),
+    (odf::is_ods, Spreadsheet),
+    // Windows installers share their container with the workbooks of Excel 97.
+    (archive::is_msi, Spreadsheet),
+    (archive::is_zip, Zip),
+    (archive::is_sqlite, Sqlite),
+    (archive::is_tar, Tar),
+    (|start| app::is_elf(start) || app::is_exe(start) || app::is_mach(start), NativeCode),
+    (
+        |start| matches!(start, [b'\t'..=b'~', 0, b'\t'..=b'~', 0, ..] | [0, b'\t'..=b'~', 0, b'\t'..=b'~', ..]),
+        UnmarkedUtf16,
+    ),
+];
+
+/// The kinds that start with text.
+const TEXT_SIGNATURES: &[(Matcher, FileKind)] = &[
+    (|start| start.starts_with(b"age-encryption.org/"), Encrypted),
+    // With more bytes, `infer` would also find the signature in a text that mentions it.
+    (|start| start.get(..4).is_some_and(archive::is_pdf) || archive::is_rtf(start), Document),
+    (infer::text::is_html, Html),
+    (infer::text::is_xml, Xml),
+    (app::is_pem, Pem),
+    (is_json, Json),
+    (is_script, Script),
 ];
 
 impl FileKind {
     /// Recognizes a file by its content, or by the start of it.
     #[must_use]
     pub fn of(bytes: &[u8]) -> Option<Self> {
+        if bytes.is_empty() {
+            return Some(Empty);
+        }
         let start = &bytes[..bytes.len().min(EXAMINED_BYTES)];
-        binary_kind(start).or_else(|| {
-            let text = ascii_view(start);
-            let is_cut = start.len() < bytes.len();
-            text_kind(text.rsplit_once('\n').filter(|_| is_cut).map_or(&text, |(whole_lines, _)| whole_lines))
-        })
+        if has_utf16_mark(start) {
+            // Only the ASCII characters come out right, which is enough for the signatures.
+            let ascii: Vec<u8> = start[2..].iter().copied().filter(|byte| *byte != 0).collect();
+            return find_kind(TEXT_SIGNATURES, &ascii);
+        }
+        let head = &start[..start.len().min(SIGNATURE_BYTES)];
+        let has_controls = head.iter().any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace());
+        if has_controls && let Some(kind) = find_kind(BINARY_SIGNATURES, start) {
+            return Some(kind);
+        }
+        let text = start.strip_prefix("\u{feff}".as_bytes()).unwrap_or(start);
+        find_kind(TEXT_SIGNATURES, text).or(head.contains(&0).then_some(Binary))
     }
 
     /// Completes the sentence "the file is ...".
@@ -125,9 +147,6 @@ impl FileKind {
             Xml => "XML",
             Pem => "a PEM certificate or key",
             Json => "JSON",
-            Toml => "TOML",
-            Yaml => "YAML",
-            Csv => "CSV",
             Script => "JavaScript or TypeScript",
         };
         text.to_owned()
@@ -140,120 +159,25 @@ pub fn has_utf16_mark(bytes: &[u8]) -> bool {
     matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..])
 }
 
-/// The text without a byte order mark. Only its ASCII characters are right, which is enough to tell formats apart.
-fn ascii_view(bytes: &[u8]) -> String {
-    if has_utf16_mark(bytes) {
-        return bytes[2..].iter().filter(|byte| **byte != 0).map(|byte| char::from(*byte)).collect();
+fn find_kind(signatures: &[(Matcher, FileKind)], start: &[u8]) -> Option<FileKind> {
+    signatures.iter().find(|(matches, _)| matches(start)).map(|(_, kind)| *kind)
+}
+
+/// The title of a CSV file can be JSON too, so all of the text must parse. It may be cut off.
+fn is_json(text: &[u8]) -> bool {
+    let opening: Vec<u8> = text.iter().copied().filter(|byte| !byte.is_ascii_whitespace()).take(3).collect();
+    if !opening.starts_with(b"{\"") && opening != b"[{\"" {
+        return false;
     }
-    String::from_utf8_lossy(bytes).trim_start_matches('\u{feff}').to_owned()
+    let mut values = serde_json::Deserializer::from_slice(text).into_iter::<IgnoredAny>();
+    values.find_map(Result::err).is_none_or(|error| error.is_eof())
 }
 
-fn binary_kind(start: &[u8]) -> Option<FileKind> {
-    let contains = |part: &[u8]| memchr::memmem::find(start, part).is_some();
-    match SIGNATURES.iter().find(|(signature, _)| start.starts_with(signature)) {
-        Some((_, Zip)) if contains(b"xl/workbook") || contains(b"xl/worksheets") => return Some(Spreadsheet),
-        Some((_, Zip)) if contains(b"opendocument.spreadsheet") => return Some(Spreadsheet),
-        Some((_, kind)) => return Some(*kind),
-        None => {}
-    }
-    if has_utf16_mark(start) {
-        return None;
-    }
-    let has_zero = start.iter().take(SIGNATURE_BYTES).any(|byte| *byte == 0);
-    match start {
-        [] => Some(Empty),
-        _ if has_zero && start.get(TAR_SIGNATURE_OFFSET..).is_some_and(|rest| rest.starts_with(b"ustar")) => Some(Tar),
-        [b'\t'..=b'~', 0, b'\t'..=b'~', 0, ..] | [0, b'\t'..=b'~', 0, b'\t'..=b'~', ..] => Some(UnmarkedUtf16),
-        _ => has_zero.then_some(Binary),
-    }
-}
-
-/// A script's opening comments can quote any other format.
-fn without_opening_comments(mut text: &str) -> &str {
-    loop {
-        let start = text.trim_start();
-        let Some((opening, end)) = [("/*", "*/"), ("//", "\n")].into_iter().find(|(it, _)| start.starts_with(it))
-        else {
-            return text;
-        };
-        text = start[opening.len()..].split_once(end).map_or("", |(_, rest)| rest);
-    }
-}
-
-fn text_kind(text: &str) -> Option<FileKind> {
-    let text = without_opening_comments(text);
-    let is_content = |line: &&str| !line.trim().is_empty() && !line.trim_start().starts_with(['#', '/', '*']);
-    let lines: Vec<_> = text.lines().filter(is_content).map(str::trim_end).collect();
-    let first = lines.first()?.trim_start().to_ascii_lowercase();
-    let starts_with_any = |prefixes: &[&str]| prefixes.iter().any(|prefix| first.starts_with(prefix));
-    // Indented lines continue an entry in both YAML and TOML.
-    let all_entries = |is_entry: fn(&str) -> bool| {
-        is_entry(lines[0]) && lines.iter().all(|line| line.starts_with([' ', '\t']) || is_entry(line))
-    };
-    if starts_with_any(&["<!doctype html", "<html"]) {
-        Some(Html)
-    } else if starts_with_any(&["<?xml"]) {
-        Some(Xml)
-    } else if starts_with_any(&["-----begin "]) {
-        Some(Pem)
-    } else if starts_with_any(&["export default ", "export function ", "export const ", "import {", "import type "]) {
-        Some(Script)
-    } else if ends_like_table(&lines) {
-        // The title of a table can look like any format.
-        is_csv(&lines).then_some(Csv)
-    } else if is_json(text) {
-        Some(Json)
-    } else if all_entries(is_toml_entry) {
-        Some(Toml)
-    } else if lines.len() < 2 {
-        None
-    } else if all_entries(is_yaml_entry) {
-        Some(Yaml)
-    } else {
-        is_csv(&lines).then_some(Csv)
-    }
-}
-
-/// Whether the last two lines have the same number of fields, and nothing that is typical of JSON or TOML.
-fn ends_like_table(lines: &[&str]) -> bool {
-    let [.., previous, last] = lines else { return false };
-    let is_plain =
-        |line: &str| !line.contains(['=', '{', '}', '[', ']']) && !line.contains("\":") && !line.ends_with(',');
-    let has_same_fields = |delimiter: char| {
-        let [first, second] = [previous, last].map(|line| line.trim().matches(delimiter).count());
-        first > 0 && first == second
-    };
-    is_plain(previous) && is_plain(last) && [',', ';', '\t', '|'].into_iter().any(has_same_fields)
-}
-
-fn is_json(text: &str) -> bool {
-    let start: String = text.chars().filter(|char| !char.is_whitespace()).take(3).collect();
-    start.starts_with("{\"") || start == "[{\""
-}
-
-fn is_key(text: &str) -> bool {
-    text.starts_with(char::is_alphabetic) && text.chars().all(|char| char.is_alphanumeric() || "_-.\"".contains(char))
-}
-
-/// A section's header, a key with its value, or the end of a list.
-fn is_toml_entry(line: &str) -> bool {
-    match line.strip_prefix('[') {
-        Some(header) => header.trim_start_matches('[').split_once(']').is_some_and(|(name, _)| is_key(name)),
-        None => line == "]" || line.split_once(" = ").is_some_and(|(key, _)| is_key(key.trim_end())),
-    }
-}
-
-fn is_yaml_entry(line: &str) -> bool {
-    let key = line.split_once(": ").map(|(key, _)| key).or(line.strip_suffix(':'));
-    line == "---" || line.starts_with("- ") || key.is_some_and(is_key)
-}
-
-/// Other formats have a space, `=` or a bracket before their first comma.
-fn is_csv(lines: &[&str]) -> bool {
-    [',', ';'].into_iter().any(|delimiter| {
-        let first_column = lines[0].split(delimiter).next().unwrap_or_default().trim_matches('"');
-        is_key(first_column) && !lines[0].contains('=') && lines.iter().all(|line| line.contains(delimiter))
-    })
+fn is_script(text: &[u8]) -> bool {
+    const OPENINGS: [&str; 5] = ["export default ", "export function ", "export const ", "import {", "import type "];
+    let mut lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
+    let first_code = lines.find(|line| !matches!(line, [] | [b'/' | b'*', ..]));
+    first_code.is_some_and(|line| OPENINGS.iter().any(|opening| line.starts_with(opening.as_bytes())))
 }
 
 /// What a command or a setting takes.
@@ -268,20 +192,17 @@ pub struct ExpectedFile {
 
 impl ExpectedFile {
     /// Any text, such as a password or a template.
-    pub const TEXT: Self = Self {
-        name: "text",
-        accepts: &[Empty, Binary, Html, Xml, Pem, Json, Toml, Yaml, Csv, Script],
-        advice: "choose another file",
-    };
+    pub const TEXT: Self =
+        Self { name: "text", accepts: &[Empty, Binary, Html, Xml, Pem, Json, Script], advice: "choose another file" };
     /// A configuration file, a site file or a variables file.
     pub const TOML: Self = Self {
         name: "TOML",
-        accepts: &[Empty, Toml],
+        accepts: &[Empty],
         advice: "choose another file, or rewrite it with lines of the form NAME = VALUE",
     };
     /// Readings or a register map.
     pub const CSV: Self =
-        Self { name: "CSV", accepts: &[Csv], advice: "export the data as CSV, with a header that names the columns" };
+        Self { name: "CSV", accepts: &[], advice: "export the data as CSV, with a header that names the columns" };
     /// One or more JSON texts.
     pub const JSON: Self =
         Self { name: "JSON", accepts: &[Json], advice: "choose another file, or rewrite it as JSON" };
@@ -302,7 +223,6 @@ impl ExpectedFile {
                  written, or unpack this one and choose data/tidegate.db, which is only the database"
             }
             Compressed(_) | Zip | Tar => "unpack it first",
-            Spreadsheet if self.accepts.contains(&Csv) => "save the sheet as CSV",
             Backup | Encrypted => "`tidegate restore` reads it",
             Component => "`tidegate plugin upload` takes it, with a name that ends in .wasm",
             NativeCode if takes_plugins => {
@@ -320,14 +240,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_formats_are_recognized_in_each_encoding() {
+    fn text_formats_are_recognized_as_windows_saves_them() {
         for (text, kind) in [
             ("\n<!DOCTYPE html>\n<p>a, b", Html),
             ("{\r\n  \"a\": 1}", Json),
             ("[ {\"a\": 1} ]", Json),
-            ("# Site\n[[inputs.a]]\nlist = [\n  1,\n]", Toml),
-            ("---\nrules:\n  hot: 1\n- a", Yaml),
-            ("\"time\";t\n12:00;1,5", Csv),
+            ("<?xml version=\"1.0\"?>\r\n<a/>", Xml),
+            ("-----BEGIN CERTIFICATE-----\r\n", Pem),
             ("/** A filter. */\nexport default () => true", Script),
         ] {
             let marked = format!("\u{feff}{text}");
@@ -352,6 +271,10 @@ mod tests {
             "psk_hint a,b\nciphers c,d",
             "id:\na1",
             "MZ-password",
+            "BZh,SQLite\n1,2",
+            "format = '%PDF-1.7'",
+            "# Site\n[[inputs.a]]\nlist = [\n  1,\n]",
+            "---\nrules:\n  hot: 1",
             "/* Example:\n<?xml version=\"1.0\"?>\n*/\nconst a = 1",
             "{\"device\":\"x\"}\ntime,t\n12:00,1",
             "Logger: 12\n  time,t\n  12:00,1",
@@ -364,7 +287,27 @@ mod tests {
     }
 
     #[test]
+    fn binary_formats_are_recognized() {
+        let elf = [&b"\x7fELF"[..], &[0; 60]].concat();
+        let cases: [(&[u8], FileKind); 10] = [
+            (b"\x1f\x8b\x08", Gzip),
+            (b"BZh91AY&SY\x01", Compressed("bzip2")),
+            (b"\x28\xb5\x2f\xfd\x04", Compressed("zstd")),
+            (b"PK\x03\x04\x14\0xl/worksheets/sheet1.xml", Spreadsheet),
+            (b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1", Spreadsheet),
+            (b"%PDF-1.7\n\0", Document),
+            (b"age-encryption.org/v1\n\0", Encrypted),
+            (b"MZ\x90\0", NativeCode),
+            (&elf, NativeCode),
+            (b"\x50\x2a\x4d\x18\xf8\xff\xff\xff\0", Binary),
+        ];
+        for (bytes, kind) in cases {
+            assert_eq!(FileKind::of(bytes), Some(kind), "{bytes:?}");
+        }
+    }
+
+    #[test]
     fn line_that_is_cut_off_does_not_hide_the_kind() {
-        assert_eq!(FileKind::of("longname: 1\n".repeat(EXAMINED_BYTES).as_bytes()), Some(Yaml));
+        assert_eq!(FileKind::of("{\"name\": 1}\n".repeat(EXAMINED_BYTES).as_bytes()), Some(Json));
     }
 }

@@ -177,6 +177,23 @@ mod tests {
         assert!(decode(b"a\xe4".to_vec()).is_err(), "a legacy code page");
     }
 
+    #[test]
+    fn files_load_as_windows_saves_them() {
+        for (text, expected) in [
+            ("[site]\r\nname = 'Küche'\r\n", ExpectedFile::TOML),
+            ("{\r\n\"name\": \"Küche\"}\r\n", ExpectedFile::JSON),
+            ("id;name\r\n1;Küche\r\n", ExpectedFile::CSV),
+            ("name: Küche\r\n", ExpectedFile::TEXT),
+        ] {
+            let marked = format!("{BYTE_ORDER_MARK}{text}");
+            let little = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            let big = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
+            for bytes in [text.as_bytes().to_vec(), marked.into_bytes(), little, big] {
+                assert_eq!(decode_expected(bytes, &expected).unwrap(), text);
+            }
+        }
+    }
+
     fn read(bytes: &[u8], label: Option<&str>) -> Result<String, String> {
         spreadsheet_text(bytes, label.map(|label| label.parse().unwrap())).map_err(|error| error.to_string())
     }

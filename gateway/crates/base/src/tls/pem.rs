@@ -1,22 +1,22 @@
-//! Reads certificates and keys from PEM text. It tolerates hand-assembled files: concatenated without a line feed,
-//! with byte order marks inside, or indented. Nothing is skipped silently: unreadable content is an error that names
-//! its line.
+//! Reads certificates and keys from PEM text with `rustls-pki-types`, and explains what is wrong with other files.
+//!
+//! The library skips what it does not know, and its errors have no position and may quote a key. So it gets one section
+//! at a time, and the errors here name the section's line.
 
 use std::path::Path;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::text::file_kind::{ExpectedFile, FileKind};
-use crate::text::text_encoding::{BYTE_ORDER_MARK, decode, decode_expected, read_small_file};
+use crate::text::text_encoding::{decode, decode_expected, read_small_file};
 
-/// Maximum length of the label in `-----BEGIN LABEL-----`. All known labels are shorter.
-const MAX_LABEL_BYTES: usize = 40;
 const BEGIN: &str = "-----BEGIN ";
-const PKCS7_COMMAND: &str = "'openssl pkcs7 -print_certs -in FILE -out NEW'";
+/// The first byte of every certificate: the tag of an ASN.1 sequence.
+const DER_SEQUENCE_TAG: u8 = 0x30;
 
 const PEM_FILE: ExpectedFile = ExpectedFile {
     name: "PEM",
@@ -31,11 +31,13 @@ pub struct PemCertificate {
     pub der: CertificateDer<'static>,
 }
 
-/// The text between `-----BEGIN LABEL-----` and `-----END LABEL-----`.
+/// The text from one `-----BEGIN LABEL-----` to the next.
 struct PemSection<'a> {
     line: usize,
+    /// Empty if the marker is cut off.
     label: &'a str,
-    body: &'a str,
+    /// With both markers on lines of their own, as the library needs them.
+    text: String,
 }
 
 /// Reads all certificates in a file.
@@ -49,32 +51,28 @@ pub(crate) fn read_certificates(file: &Path) -> anyhow::Result<Vec<PemCertificat
 /// Reads all certificates in a text. `subject` is what errors call the text.
 pub fn parse_certificates(text: &str, subject: &str) -> anyhow::Result<Vec<PemCertificate>> {
     let mut certificates = Vec::new();
-    for PemSection { line, label, body } in parse_sections(text)? {
+    for PemSection { line, label, text } in sections(text) {
         match label {
-            "CERTIFICATE" | "X509 CERTIFICATE" => {
-                let der = CertificateDer::from_pem_slice(normalize_section("CERTIFICATE", body).as_bytes());
-                let der = der.ok().filter(|der| der.starts_with(&[DER_SEQUENCE_TAG]));
+            "CERTIFICATE" => {
+                let der = CertificateDer::from_pem_slice(text.as_bytes()).ok();
+                let der = der.filter(|der| der.starts_with(&[DER_SEQUENCE_TAG]));
                 let der = der.with_context(|| format!("line {line}: the certificate that begins here is damaged"))?;
                 certificates.push(PemCertificate { line, der });
             }
-            "TRUSTED CERTIFICATE" => {
-                bail!(
-                    "line {line}: a '{label}' cannot be read; 'openssl x509 -in FILE -out NEW' converts it to a plain \
-                     certificate"
-                )
-            }
-            "PKCS7" => bail!("line {line}: a PKCS #7 bundle cannot be read; {PKCS7_COMMAND} converts it"),
+            "TRUSTED CERTIFICATE" | "X509 CERTIFICATE" => bail!(
+                "line {line}: a '{label}' cannot be read; 'openssl x509 -in FILE -out NEW' converts it to a plain \
+                 certificate"
+            ),
+            "PKCS7" => bail!(
+                "line {line}: a PKCS #7 bundle cannot be read; 'openssl pkcs7 -print_certs -in FILE -out NEW' converts it"
+            ),
+            "" => bail!("line {line}: '-----BEGIN …-----' is damaged"),
             _ => {}
         }
     }
-    if certificates.is_empty() {
-        let hint = if text.as_bytes().first() == Some(&DER_SEQUENCE_TAG) && text.contains('\0') {
-            "; 'openssl x509 -inform DER -in FILE -out NEW' converts a binary certificate"
-        } else {
-            ""
-        };
-        bail!("{subject} contains no PEM certificate{hint}");
-    }
+    let end_count = text.matches("-----END CERTIFICATE-----").count();
+    ensure!(end_count <= certificates.len(), "a certificate has a damaged BEGIN line");
+    ensure!(!certificates.is_empty(), "{subject} contains no PEM certificate");
     Ok(certificates)
 }
 
@@ -91,11 +89,23 @@ pub fn parse_private_key(text: &str, subject: &str) -> anyhow::Result<PrivateKey
     if text.contains("ENCRYPTED") {
         bail!("the key is encrypted; 'openssl pkey -in FILE -out NEW' writes it without a password");
     }
-    let key = parse_sections(text)?.into_iter().find(|section| section.label.ends_with("PRIVATE KEY"));
-    let PemSection { line, label, body } = key.with_context(|| format!("{subject} contains no PEM private key"))?;
-    // Discard the library's error, because it may quote parts of the key.
-    let key = PrivateKeyDer::from_pem_slice(normalize_section(label, body).as_bytes()).ok();
-    key.with_context(|| format!("line {line}: the '{label}' that begins here is damaged or of an unknown type"))
+    let key = sections(text).find(|section| section.label.ends_with("PRIVATE KEY"));
+    let PemSection { line, text, .. } = key.with_context(|| format!("{subject} contains no PEM private key"))?;
+    let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).ok();
+    key.with_context(|| format!("line {line}: the key that begins here is damaged or of an unknown type"))
+}
+
+/// A section may begin within a line: after indentation, a byte order mark, or a file without a final line feed.
+fn sections(text: &str) -> impl Iterator<Item = PemSection<'_>> {
+    let mut parts = text.split(BEGIN);
+    let mut next_line = 1 + parts.next().unwrap_or_default().matches('\n').count();
+    parts.map(move |part| {
+        let line = next_line;
+        next_line += part.matches('\n').count();
+        let (label, rest) = part.split_once("-----").unwrap_or_default();
+        let text = format!("{BEGIN}{label}-----\n{}", rest.replace("-----END ", "\n-----END "));
+        PemSection { line, label, text }
+    })
 }
 
 /// Writes a certificate as PEM.
@@ -103,11 +113,8 @@ pub fn parse_private_key(text: &str, subject: &str) -> anyhow::Result<PrivateKey
 pub fn encode_certificate(der: &[u8]) -> String {
     const BYTES_PER_LINE: usize = 48;
     let lines: Vec<_> = der.chunks(BYTES_PER_LINE).map(|line| STANDARD.encode(line)).collect();
-    normalize_section("CERTIFICATE", &lines.join("\n"))
+    format!("{BEGIN}CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
 }
-
-/// The first byte of every certificate: the tag of an ASN.1 sequence.
-const DER_SEQUENCE_TAG: u8 = 0x30;
 
 /// Reads a PEM file in any common encoding.
 pub fn read_text(file: &Path) -> anyhow::Result<String> {
@@ -122,13 +129,11 @@ pub fn read_text(file: &Path) -> anyhow::Result<String> {
     if !text.contains(BEGIN) {
         kind_check?;
     }
-    // Concatenated files can have a byte order mark in the middle.
-    Ok(if text.contains(BYTE_ORDER_MARK) { text.replace(BYTE_ORDER_MARK, "") } else { text })
+    Ok(text)
 }
 
 /// Names the kind of a binary certificate or key file, and the command that converts it to PEM.
-#[must_use]
-pub fn describe_binary(bytes: &[u8]) -> Option<&'static str> {
+fn describe_binary(bytes: &[u8]) -> Option<&'static str> {
     const INTEGER: u8 = 0x02;
     const OBJECT_ID: u8 = 0x06;
     const LONG_LENGTH: u8 = 0x80;
@@ -152,52 +157,6 @@ pub fn describe_binary(bytes: &[u8]) -> Option<&'static str> {
         }
         _ => return None,
     })
-}
-
-/// Splits a text into its sections, which may begin anywhere in a line.
-fn parse_sections(text: &str) -> anyhow::Result<Vec<PemSection<'_>>> {
-    let mut sections = Vec::new();
-    let mut rest = text;
-    let mut line = 1;
-    while let Some(offset) = rest.find(BEGIN) {
-        reject_stray_markers(&rest[..offset], line)?;
-        line += count_line_feeds(&rest[..offset]);
-        let after_begin = &rest[offset + BEGIN.len()..];
-        let is_valid_label = |label: &str| {
-            label.len() <= MAX_LABEL_BYTES && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b' ')
-        };
-        let label_and_rest = after_begin.split_once("-----").filter(|(label, _)| is_valid_label(label));
-        let (label, after) = label_and_rest.with_context(|| format!("line {line}: '-----BEGIN …-----' is damaged"))?;
-        let body = after.split_once(&format!("-----END {label}-----")).filter(|(body, _)| !body.contains(BEGIN));
-        let (body, after) =
-            body.with_context(|| format!("line {line}: the '{label}' that begins here has no END line"))?;
-        sections.push(PemSection { line, label, body });
-        line += count_line_feeds(&rest[offset..rest.len() - after.len()]);
-        rest = after;
-    }
-    reject_stray_markers(rest, line)?;
-    Ok(sections)
-}
-
-/// Rejects text between sections that contains the remains of a certificate with a damaged first or last line.
-fn reject_stray_markers(between: &str, line: usize) -> anyhow::Result<()> {
-    let stray = ["BEGIN CERTIFICATE", "END CERTIFICATE"].into_iter().find_map(|marker| between.find(marker));
-    match stray {
-        Some(offset) => {
-            bail!("line {}: a certificate has a damaged BEGIN line", line + count_line_feeds(&between[..offset]))
-        }
-        None => Ok(()),
-    }
-}
-
-fn count_line_feeds(text: &str) -> usize {
-    text.bytes().filter(|byte| *byte == b'\n').count()
-}
-
-/// Rebuilds a section in the form that the library accepts, without indentation.
-fn normalize_section(label: &str, body: &str) -> String {
-    let lines: Vec<_> = body.lines().map(str::trim).collect();
-    format!("{BEGIN}{label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
 }
 
 /// The text of a file with keys, certificates or a password. Lines end in `\n`.
@@ -260,13 +219,13 @@ mod tests {
         for (text, reason) in [
             (
                 format!("{first}{}", truncate(&second)),
-                format!("line {next_line}: the 'CERTIFICATE' that begins here has no END line"),
+                format!("line {next_line}: the certificate that begins here is damaged"),
             ),
             (
                 format!("{}\n{second}", truncate(&first)),
-                "line 1: the 'CERTIFICATE' that begins here has no END line".to_owned(),
+                "line 1: the certificate that begins here is damaged".to_owned(),
             ),
-            (format!("{first}{}", &second[1..]), format!("line {next_line}: a certificate has a damaged BEGIN line")),
+            (format!("{first}{}", &second[1..]), "a certificate has a damaged BEGIN line".to_owned()),
             (
                 format!("{first}{}", second.replacen("MII", "M I?", 1)),
                 format!("line {next_line}: the certificate that begins"),
@@ -276,11 +235,39 @@ mod tests {
                 format!("line {next_line}: a 'TRUSTED CERTIFICATE'"),
             ),
             (format!("{first}-----BEGIN \u{1}\n"), format!("line {next_line}: '-----BEGIN …-----' is damaged")),
-            ("0\0\u{1}".to_owned(), "the file contains no PEM certificate; 'openssl x509 -inform DER".to_owned()),
         ] {
             let error = format!("{:#}", read_all(text.as_bytes()).unwrap_err());
             assert!(error.starts_with(&reason), "{error}");
             assert!(error.len() < 150 && !error.contains('['), "the error must not quote the file: {error}");
+        }
+    }
+
+    #[test]
+    fn files_load_as_windows_saves_them() {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let text = format!("{}{}", certificate(), key.serialize_pem()).replace('\n', "\r\n");
+        let marked = format!("\u{feff}{text}");
+        let little = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let big = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for bytes in [text.into_bytes(), marked.into_bytes(), little, big] {
+            fs::write(file.path(), bytes).unwrap();
+            assert_eq!(read_certificates(file.path()).unwrap().len(), 1);
+            assert_eq!(read_private_key(file.path()).unwrap().secret_der(), key.serialize_der());
+        }
+    }
+
+    #[test]
+    fn binary_files_are_named_with_the_command_that_converts_them() {
+        let generated = generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let cases: [(&[u8], &str); 3] = [
+            (generated.cert.der(), "'openssl x509 -inform DER"),
+            (&generated.signing_key.serialize_der(), "'openssl pkey -inform DER"),
+            (b"\x30\x82\x04\x00\x02\x01\x03\x30", "'openssl pkcs12"),
+        ];
+        for (bytes, command) in cases {
+            let error = read_all(bytes).unwrap_err().to_string();
+            assert!(error.contains(command), "{error}");
         }
     }
 }

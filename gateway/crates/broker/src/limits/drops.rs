@@ -2,11 +2,12 @@
 
 use std::collections::HashMap;
 
-use metrics::{Counter, counter};
 use tidegate_base::message::Tenant;
+use tidegate_base::telemetry::Counter;
 use tidegate_engine::backlog::TopicRegistry;
 use tidegate_engine::losses::{Loss, LossReason, LossSubject};
 
+use crate::metrics;
 use crate::topics::subscriptions::BRIDGE_USER_PREFIX;
 
 /// Why a message was dropped.
@@ -82,7 +83,7 @@ impl DropReason {
     }
 
     fn counter(self) -> Counter {
-        counter!("tidegate_mqtt_messages_dropped_total", "reason" => self.as_str())
+        metrics::MQTT_MESSAGES_DROPPED.with(&[self.as_str()])
     }
 }
 

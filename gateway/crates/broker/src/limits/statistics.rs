@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use metrics::{Counter, counter};
 use tidegate_base::message::Tenant;
+use tidegate_base::telemetry::Counter;
+
+use crate::metrics;
 
 /// A limit on the sum of several clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,7 +64,7 @@ impl SharedLimit {
     }
 
     fn counter(self) -> Counter {
-        counter!("tidegate_mqtt_limit_enforcements_total", "limit" => self.as_str())
+        metrics::MQTT_LIMIT_ENFORCEMENTS.with(&[self.as_str()])
     }
 }
 

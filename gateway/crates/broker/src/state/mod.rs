@@ -15,12 +15,12 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Weak};
 
-use metrics::{Counter, counter};
 use parking_lot::Mutex;
 use tidegate_base::clock::Clock;
 use tidegate_base::config::MqttConfig;
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::Tenant;
+use tidegate_base::telemetry::Counter;
 use tidegate_server::access::{Authenticator, Role};
 use tidegate_server::http::shared_state::SharedState;
 use tidegate_server::mqtt::codec::{Reason, ReasonCode};
@@ -41,6 +41,7 @@ use super::topics::retained::{RetainedMessage, RetainedMessages};
 use super::topics::statistics::TenantCounters;
 use super::topics::subscriptions::{SessionId, SubscriptionTree};
 use crate::durable_subscribers::DurableSubscriber;
+use crate::metrics;
 
 /// A client id and a user name. Including the user keeps one user from taking over another's session.
 pub(super) type SessionKey = (Arc<str>, Arc<str>);
@@ -128,9 +129,9 @@ impl BrokerState {
             drops: DropStatistics::new(shared.topics.clone()),
             limits: LimitStatistics::new(),
             counters: BrokerCounters {
-                received: counter!("tidegate_mqtt_messages_received_total"),
-                sent: counter!("tidegate_mqtt_messages_sent_total"),
-                stored: counter!("tidegate_mqtt_messages_stored_total"),
+                received: metrics::MQTT_MESSAGES_RECEIVED.with(&[]),
+                sent: metrics::MQTT_MESSAGES_SENT.with(&[]),
+                stored: metrics::MQTT_MESSAGES_STORED.with(&[]),
             },
         }
     }

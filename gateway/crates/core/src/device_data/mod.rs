@@ -9,6 +9,7 @@ pub mod list;
 pub mod message;
 pub mod object;
 pub mod object_kind;
+pub mod posted_objects;
 pub mod submission;
 pub mod table_mapping;
 pub(crate) mod update_rules;

@@ -33,13 +33,9 @@ pub(super) fn is_selected(app: &App, tenant: &Tenant, address: &str) -> bool {
         || app.outputs.list(tenant).iter().any(|output| lists_device(output, &|_, listed| listed == address))
 }
 
-/// Whether it is an output to Home Assistant that has such an address in `devices` or `setValues`.
+/// Whether the output's own fields name such an address.
 fn lists_device(output: &Output, is_named: IsNamed<'_>) -> bool {
-    let settings = output.settings();
-    let Some(config) = settings.target.home_assistant() else { return false };
-    let sets_all = config.sets_values_of(|_| false);
-    config.devices.iter().flatten().any(|address| is_named(None, address))
-        || (!sets_all && config.sets_values_of(|address| is_named(None, address)))
+    output.settings().target.named_devices().into_iter().any(|address| is_named(None, address))
 }
 
 fn powers_of_outputs(app: &App, tenant: &Tenant, is_named: IsNamed<'_>) -> Vec<Power> {

@@ -1,7 +1,7 @@
 //! Deletes managed objects, and the descendants that go with them.
 //!
 //! The data of a deleted object is hidden at once: a trigger records its id in the table `gone`, which all reads
-//! respect. `tidegate_admin::jobs::retention` deletes the data later.
+//! respect. `tidegate_maintenance::retention` deletes the data later.
 
 use std::collections::BTreeSet;
 
@@ -19,11 +19,10 @@ use super::storage::{build_message, load, submit};
 use super::{address_rights, managed_object, rule_use, vacated_addresses};
 use crate::error::ApiError;
 use crate::fields::deletion_body;
-use crate::gate;
 use crate::processing_mode::ProcessingOptions;
 use crate::reported::{FinishSecuring, TargetLossPolicy};
 use crate::subscriptions::subscription_changes::deactivate_for_sources;
-use crate::{App, ownership};
+use crate::{App, gate, ownership};
 
 /// Maximum number of attempts of a delete while the hierarchy changes concurrently.
 const MAX_DELETE_ATTEMPTS: usize = 8;

@@ -2,6 +2,7 @@
 
 use hyper::{StatusCode, Uri};
 use tidegate_engine::pipeline::OrphanedState;
+use tidegate_engine::protocol_subscription::ProtocolSubscription;
 use tidegate_server::access::AuthError;
 use tidegate_server::http::request::{parameter, query};
 
@@ -10,6 +11,12 @@ use crate::error::ApiError;
 
 /// The part of an error that a command replaces with its own option.
 pub const DISCARD_STATE_HINT: &str = "'?discardState=true'";
+
+/// The error for a request that needs the past messages of a protocol family's subscription. `advice` is a sentence.
+pub fn no_history(subscription: &dyn ProtocolSubscription, advice: &str) -> ApiError {
+    let name = subscription.name();
+    ApiError::unprocessable(format!("The gateway keeps no history of what the subscription '{name}' selects. {advice}"))
+}
 
 impl From<SubscriptionError> for ApiError {
     fn from(error: SubscriptionError) -> Self {

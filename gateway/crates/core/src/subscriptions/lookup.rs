@@ -19,21 +19,29 @@ const MAX_QUOTED_CHARS: usize = 100;
 
 /// Describes the path parameter that [`find_route`] and [`find_subscription_route`] read.
 pub fn id_parameter() -> Parameter {
-    Parameter::path("id", "The id of a subscription, or else its name. A name that several have is refused with 409.")
+    let description =
+        "The id of a subscription, or else its name or URN. A name that several have is refused with 409.";
+    Parameter::path("id", description)
 }
 
-/// Finds the route of a subscription, or of an output with its own queue.
+/// Finds the route of a subscription of any protocol family, or of an output with its own queue.
 pub fn find_route(app: &App, tenant: &Tenant, id_or_name: &str) -> Result<Arc<SubscriptionRoute>, ApiError> {
     find(app, tenant, id_or_name, |_| true)
 }
 
-/// Like [`find_route`], but leaves out outputs and NGSI-LD.
+/// Like [`find_route`], but leaves out outputs, and refuses the subscriptions that another API defines.
 pub fn find_subscription_route(
     app: &App,
     tenant: &Tenant,
     id_or_name: &str,
 ) -> Result<Arc<SubscriptionRoute>, ApiError> {
-    find(app, tenant, id_or_name, |topic| topic.owning_output().is_none() && !topic.is_subscription_owned())
+    let route = find(app, tenant, id_or_name, |topic| topic.owning_output().is_none())?;
+    let Some(subscription) = &route.protocol else { return Ok(route) };
+    Err(ApiError::unprocessable(format!(
+        "The subscription '{}' belongs to another API. Read, change or delete it at {}.",
+        subscription.name(),
+        subscription.api_path()
+    )))
 }
 
 fn find(
@@ -46,9 +54,11 @@ fn find(
     if let Some(route) = id.and_then(|id| app.routes.get(tenant, id)).filter(|route| is_candidate(&route.topic)) {
         return Ok(route);
     }
-    let has_name = |topic: &TopicKey| topic.owning_output().unwrap_or(&topic.name) == id_or_name;
+    let has_name = |route: &SubscriptionRoute| {
+        route.name() == id_or_name || (route.protocol.is_some() && *route.topic.name == *id_or_name)
+    };
     let mut named = app.routes.list(tenant);
-    named.retain(|route| is_candidate(&route.topic) && has_name(&route.topic));
+    named.retain(|route| is_candidate(&route.topic) && has_name(route));
     let name = shorten(id_or_name, MAX_QUOTED_CHARS);
     if named.len() > 1 {
         let message = format!("The name '{name}' is ambiguous; use one of the ids {}.", describe_ids(&mut named));

@@ -36,7 +36,7 @@ pub fn build_route<'a>(
         );
         let transforms = load_transforms(loader, subscription, &mut extension).await?;
         if subscription.non_persistent {
-            reject_processors(&transforms, "which needs a persistent topic; remove 'nonPersistent'")?;
+            reject_processors(&transforms, "which needs a persistent queue; remove 'nonPersistent'")?;
         }
         let topic = Arc::new(TopicKey {
             tenant: loader.tenant.clone(),
@@ -53,6 +53,7 @@ pub fn build_route<'a>(
             transforms,
             metadata: None,
             canary: None,
+            protocol: None,
         };
         let Some(mut canary) = canary else { return Ok(route) };
         let instance = loader.load_canary(use_item(subscription), &mut canary).await?;

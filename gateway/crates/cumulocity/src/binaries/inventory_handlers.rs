@@ -20,6 +20,7 @@ use tidegate_core::devices::creation::create_object;
 use tidegate_core::devices::managed_object::{ManagedObject, parse};
 use tidegate_core::devices::storage::{build_message, load, not_found, render, submit, update_statement};
 use tidegate_core::error::ApiError;
+use tidegate_core::fields::parse_ids;
 use tidegate_core::paging::{MAX_PAGE_BYTES, PageEnvelope, PageRequest};
 use tidegate_core::parameters::{QueryParameters, parameter};
 use tidegate_core::processing_mode::ProcessingOptions;
@@ -35,7 +36,7 @@ use super::download::download;
 use super::upload::{DEFAULT_MEDIA_TYPE, UploadBody, boundary, media_type, read, read_form};
 use crate::inventory::handlers;
 use crate::inventory::handlers::render_page;
-use crate::inventory::search::{list as stored, parse_ids};
+use crate::inventory::search::list as stored;
 use crate::request::PathId;
 
 const PATH: &str = "/inventory/binaries";

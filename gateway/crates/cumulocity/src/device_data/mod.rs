@@ -5,4 +5,3 @@ pub(crate) mod get_handlers;
 pub(crate) mod list_parameters;
 pub(crate) mod object_api;
 pub(crate) mod post_handlers;
-pub mod posted_objects;

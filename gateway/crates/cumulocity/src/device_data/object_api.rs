@@ -16,6 +16,7 @@ use tidegate_core::App;
 use tidegate_core::api::Api;
 use tidegate_core::device_data::filter::ObjectFilter;
 use tidegate_core::device_data::object_kind::{DeviceObject, ObjectKind};
+use tidegate_core::device_data::posted_objects::{PostedObjects, parse_posted};
 use tidegate_core::error::ApiError;
 use tidegate_core::paging::PageEnvelope;
 use tidegate_core::parameters::{QueryParameters, reject_unknown_parameters};
@@ -27,7 +28,6 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::{json_limits, read_body, read_with_reservation};
 
 use super::list_parameters::reject_empty_parameters;
-use super::posted_objects::{PostedObjects, parse_posted};
 use crate::request::{check_single_object_size, parse_processing_options};
 
 /// The description of one REST API. It dereferences to the kind of its objects.

@@ -10,6 +10,7 @@ use hyper::{HeaderMap, StatusCode};
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
 use tidegate_base::message::Action;
 use tidegate_core::device_data::list::ListResult;
+use tidegate_core::device_data::posted_objects::parse_elements;
 use tidegate_core::devices::creation::{create_object, create_objects};
 use tidegate_core::devices::managed_object::{ManagedObject, parse_fields};
 use tidegate_core::devices::storage::{
@@ -26,7 +27,7 @@ use tidegate_server::http::request::{json_limits, read_body};
 
 use super::child_references::ReferenceOptions;
 use super::handlers::{PATH, created_response, push_object, render_page};
-use crate::request::{check_single_object_size, parse_elements, parse_processing_options};
+use crate::request::{check_single_object_size, parse_processing_options};
 
 /// The field that holds a collection's objects.
 const ARRAY_FIELD: &str = "managedObjects";

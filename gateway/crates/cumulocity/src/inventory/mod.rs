@@ -6,4 +6,4 @@ pub(crate) mod create_and_bulk_handlers;
 pub(crate) mod external_id_handlers;
 pub(crate) mod external_id_json;
 pub(crate) mod handlers;
-pub mod search;
+pub(crate) mod search;

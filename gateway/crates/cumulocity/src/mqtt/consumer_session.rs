@@ -8,13 +8,14 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, pending, select_all};
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
-use tidegate_base::telemetry::{RefusalReason, RefusedPublication, messages_dropped};
+use tidegate_base::telemetry::{RefusalReason, RefusedPublication};
 use tidegate_broker::is_reserved;
 use tidegate_core::App;
 use tidegate_core::subscriptions::subscription::{check_extended_name, check_name};
 use tidegate_engine::backlog::{AttachRequest, TopicKey};
 use tidegate_engine::consumer::ConsumerKind;
 use tidegate_engine::losses::LossReason;
+use tidegate_engine::metrics::MESSAGES_DROPPED;
 use tidegate_server::access::{ConsumerClaims, Principal, Role};
 use tidegate_server::mqtt::codec::{
     IncomingPublication, ProtocolVersion, Reason, ReasonCode, SubscribeRequest, SubscriptionOptions,
@@ -198,7 +199,7 @@ impl ClientSession {
 
     /// Counts a message of a temporary consumer or a dashboard topic. Only a user has those.
     fn record_oversized_loss(&self) {
-        messages_dropped("too_large").increment(1);
+        MESSAGES_DROPPED.of("too_large").increment(1);
         let ClientRole::User(rest_client, _) = &self.role else { return };
         let Some(user) = rest_client.login.principal() else { return };
         SessionLosses::new(&self.app, &user, &self.client_id).record(LossReason::TooLarge, 1);

@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tidegate_base::telemetry::messages_dropped;
 use tidegate_core::App;
 use tidegate_engine::backlog::{AttachRequest, TopicKey};
 use tidegate_engine::losses::LossReason;
+use tidegate_engine::metrics::MESSAGES_DROPPED;
 use tidegate_server::mqtt::codec::{Reason, ReasonCode};
 use tidegate_server::mqtt::message::QUEUE_ENTRY_BYTES;
 use tidegate_server::mqtt::session::{OutgoingPublication, SessionEvent, UNTRACKED};
@@ -149,7 +149,7 @@ fn check_consumer_limit(app: &App, topic: &TopicKey, new_consumers: usize) -> Re
         return Ok(());
     }
     let explanation = format!(
-        "the topic has {max_temporary} temporary consumers, which is the maximum for dashboards (half of \
+        "the queue has {max_temporary} temporary consumers, which is the maximum for dashboards (half of \
          limits.consumers_per_topic); raise the limit, or disconnect another reader"
     );
     Err(Reason::new(ReasonCode::QuotaExceeded, explanation))
@@ -171,7 +171,7 @@ async fn forward(app: Arc<App>, mut consumer: TopicConsumer, topic: Arc<str>, in
 
 impl Inbox {
     fn record_drops(&self, metric_reason: &'static str, count: usize) {
-        messages_dropped(metric_reason).increment(count as u64);
+        MESSAGES_DROPPED.of(metric_reason).increment(count as u64);
         self.losses.record(LossReason::Lag, count as u64);
     }
 

@@ -28,13 +28,13 @@ use super::rest_client::RestClient;
 use crate::notifications::token_handlers::count_refused_login;
 
 /// Creates users for devices that log in with a certificate.
-pub trait DeviceRegistrar: Send + Sync {
+pub(crate) trait DeviceRegistrar: Send + Sync {
     /// Creates the user for a device that has none yet.
     fn register<'a>(&'a self, tenant: &'a Tenant, id: &'a str) -> BoxFuture<'a, Result<(), ApiError>>;
 }
 
 /// Opens sessions for clients with a consumer token as the password, for users, and for devices with a certificate.
-pub struct CumulocitySessionFactory {
+pub(crate) struct CumulocitySessionFactory {
     app: Arc<App>,
     registrar: Arc<dyn DeviceRegistrar>,
     /// The REST API, which executes what devices publish.
@@ -107,7 +107,7 @@ impl SessionFactory for CumulocitySessionFactory {
 impl CumulocitySessionFactory {
     /// Creates the factory. `router` serves the REST API of `app`.
     #[must_use]
-    pub fn new(app: Arc<App>, registrar: Arc<dyn DeviceRegistrar>, router: Router, base_url: String) -> Self {
+    pub(crate) fn new(app: Arc<App>, registrar: Arc<dyn DeviceRegistrar>, router: Router, base_url: String) -> Self {
         Self { app, registrar, router, base_url }
     }
 

@@ -19,5 +19,5 @@ mod temporary_consumer;
 mod topic_consumer;
 mod topic_names;
 
-pub use self::login::{CumulocitySessionFactory, DeviceRegistrar};
-pub use self::temporary_consumer::remove_temporary_consumers;
+pub(crate) use self::login::{CumulocitySessionFactory, DeviceRegistrar};
+pub(crate) use self::temporary_consumer::remove_temporary_consumers;

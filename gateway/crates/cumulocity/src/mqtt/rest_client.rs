@@ -17,12 +17,13 @@ use hyper::{Method, Request, StatusCode};
 use serde_json::Value;
 use tidegate_base::json::{InvalidInput, JsonLimits, parse_pruned};
 use tidegate_base::message::Tenant;
-use tidegate_base::telemetry::{RefusalReason, RefusedPublication, requests_refused};
+use tidegate_base::telemetry::{RefusalReason, RefusedPublication};
 use tidegate_core::App;
 use tidegate_core::error::ApiError;
 use tidegate_core::processing_mode::{ProcessingMode, ProcessingOptions};
 use tidegate_engine::audit::Actor;
 use tidegate_engine::backlog::{MissedTopics, QuotaExceeded};
+use tidegate_engine::metrics::REQUESTS_REFUSED;
 use tidegate_engine::writer::WriteError;
 use tidegate_server::access::SessionLogin;
 use tidegate_server::http::caller::Caller;
@@ -160,7 +161,7 @@ fn processing_options(mode: &str, missed_topics: &MissedTopics) -> ProcessingOpt
 /// Counts a request whose messages were missed by full topics, and triggers the alarms for those topics.
 fn report_missed(app: &App, topics: &[(usize, QuotaExceeded)]) -> Option<RequestFailure> {
     let write_error = WriteError::Rejected(topics.first()?.1.clone());
-    requests_refused(write_error.reason()).increment(1);
+    REQUESTS_REFUSED.of(write_error.reason()).increment(1);
     topics.iter().for_each(|(_, rejection)| app.writer.full_topics().record(rejection));
     Some(ApiError::from(write_error).into())
 }

@@ -58,7 +58,7 @@ pub(super) fn is_temporary(name: &str) -> bool {
 }
 
 /// Removes the temporary consumers of an earlier run. Call it before clients can connect.
-pub async fn remove_temporary_consumers(app: &App) {
+pub(crate) async fn remove_temporary_consumers(app: &App) {
     for topic in app.topics.statistics(None) {
         for consumer in topic.consumers.into_iter().filter(|consumer| is_temporary(&consumer.name)) {
             // A store that rejects writes must not prevent startup.

@@ -126,7 +126,7 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
 }
 
 /// A valid request to create a subscription.
-pub struct NewSubscription {
+pub(crate) struct NewSubscription {
     /// What it selects.
     pub subscription: Subscription,
     extension: SubscriptionExtension,
@@ -138,7 +138,7 @@ impl NewSubscription {
     ///
     /// # Errors
     /// Fails if the body is invalid.
-    pub async fn read(app: &App, request: Request, check_name: NameCheck) -> Result<Self, ApiError> {
+    pub(crate) async fn read(app: &App, request: Request, check_name: NameCheck) -> Result<Self, ApiError> {
         let (Parts { headers, .. }, body) = request.into_parts();
         let body = read_body(app, &headers, body, app.body_limit()).await?;
         let body = app.json_trees.admit(body).await?;
@@ -150,7 +150,7 @@ impl NewSubscription {
 
     /// The queue that the subscription will feed.
     #[must_use]
-    pub fn queue(&self, caller: &Caller) -> Arc<TopicKey> {
+    pub(crate) fn queue(&self, caller: &Caller) -> Arc<TopicKey> {
         let Subscription { subscription: name, non_persistent, .. } = &self.subscription;
         let tenant = caller.principal.tenant.clone();
         Arc::new(TopicKey { tenant, name: name.as_str().into(), non_persistent: *non_persistent })
@@ -158,7 +158,7 @@ impl NewSubscription {
 
     /// Gives `includeStates` its default. Cumulocity's API does not, because its clients do not know states.
     #[must_use]
-    pub fn with_default_states(mut self) -> Self {
+    pub(crate) fn with_default_states(mut self) -> Self {
         self.subscription.complete_include_states(&mut self.extension, None);
         self
     }
@@ -167,7 +167,7 @@ impl NewSubscription {
     ///
     /// # Errors
     /// See [`subscription_changes::SubscriptionError`].
-    pub async fn create(self, app: &App, caller: &Caller) -> Result<Response, ApiError> {
+    pub(crate) async fn create(self, app: &App, caller: &Caller) -> Result<Response, ApiError> {
         let Self { subscription, extension, headers } = self;
         output_powers::check_subscription_change(
             app,
@@ -184,7 +184,7 @@ impl NewSubscription {
     }
 
     /// Describes an operation that takes this request, with a name that may have hyphens and underscores.
-    pub fn describe(summary: &str) -> Operation {
+    pub(crate) fn describe(summary: &str) -> Operation {
         Operation::new("Notifications 2.0", summary)
             .body(schema::<ExtendedSubscription>())
             .response(201, "The resource was created.", component("Subscription"))

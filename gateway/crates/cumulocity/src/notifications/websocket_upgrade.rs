@@ -8,7 +8,6 @@ use hyper::{StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use tidegate_base::notification_frame::MAX_DELIVERY_HEADER_BYTES;
 use tidegate_base::random::random;
-use tidegate_base::telemetry::ConnectionGuard;
 use tidegate_core::AppState;
 use tidegate_core::error::ApiError;
 use tidegate_engine::delivery::Delivery;
@@ -18,6 +17,7 @@ use tidegate_server::http::consumer_websocket::WebSocketOptions;
 use tidegate_server::http::problem::Problem;
 use tidegate_server::http::request::query;
 use tidegate_server::http::{consumer_websocket, websocket_upgrade};
+use tidegate_server::metrics::CONNECTIONS;
 
 use super::consumer_login::attach_request;
 use super::{json_options, token_handlers as tokens};
@@ -63,7 +63,7 @@ pub(crate) async fn connect(State(app): AppState, mut request: Request) -> Resul
     app.tasks.spawn(async move {
         // If the peer has already gone, dropping `delivery` detaches it from the consumer.
         let Ok(upgraded) = upgrade.await else { return };
-        let _connection_guard = ConnectionGuard::new("websocket");
+        let _connection_guard = CONNECTIONS.add_until_dropped("websocket", 1);
         consumer_websocket::serve(TokioIo::new(upgraded), delivery, json, writer, options).await;
     });
     Ok(response)

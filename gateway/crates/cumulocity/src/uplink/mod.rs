@@ -44,7 +44,7 @@ use self::mappings::MappingStore;
 use self::operations::OperationRelay;
 
 /// Creates the transports of outputs with `"format":"cumulocity"`.
-pub struct CumulocityUplinks {
+pub(crate) struct CumulocityUplinks {
     /// Weak, because the application owns the output manager, which owns this factory.
     app: Weak<App>,
     /// The prefix of `self` links in the notifications about relayed operations.
@@ -59,7 +59,7 @@ pub struct CumulocityUplinks {
 
 impl CumulocityUplinks {
     /// Keeps only a weak reference to `app`. `base_url` is the gateway's own URL.
-    pub fn new(app: &Arc<App>, base_url: &str) -> Self {
+    pub(crate) fn new(app: &Arc<App>, base_url: &str) -> Self {
         Self {
             app: Arc::downgrade(app),
             base_url: base_url.to_owned(),

@@ -25,6 +25,7 @@ use tidegate_server::http::routes::HttpRoute;
 use super::api_clients::{ApiClient, ApiClientCredentials, ApiClientError, CredentialsBody};
 use super::permissions::{AclEntry, Permissions};
 use crate::error::Error;
+use crate::settings::DshConfig;
 use crate::{DshState, DshStateExtractor};
 
 /// The path of the list of API clients.
@@ -176,7 +177,7 @@ async fn put(
     if credentials.is_some() {
         caller.principal.require_password_login()?;
     }
-    let (limit, now_ms) = (app.config.dsh.api_clients, app.clock.now_ms());
+    let (limit, now_ms) = (app.config.section::<DshConfig>().api_clients, app.clock.now_ms());
     let (client, is_new) = app.access.clients.put(&app.writer, &id, acl, credentials, limit, now_ms).await?;
     let body = render(&caller, &client, false);
     if !is_new {

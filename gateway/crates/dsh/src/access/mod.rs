@@ -14,7 +14,6 @@ use std::sync::Arc;
 
 use sqlx::SqlitePool;
 use tidegate_base::clock::Clock;
-use tidegate_base::config;
 use tidegate_base::locks::KeyedLocks;
 use tidegate_server::access::SigningKey;
 
@@ -23,6 +22,7 @@ use self::endpoint::{Endpoint, TlsPorts};
 pub use self::permissions::{AclAction, AclEntry};
 use self::rate_limiter::PublishRateLimiter;
 use self::tokens::TokenIssuer;
+use crate::settings::DshConfig;
 
 /// Shared state for authentication, authorization and rate limiting.
 pub struct AccessControl {
@@ -44,7 +44,7 @@ impl AccessControl {
     /// # Errors
     /// Fails if the API clients cannot be loaded.
     pub async fn load(
-        settings: &config::DshConfig,
+        settings: &DshConfig,
         store: &SqlitePool,
         [rest_key, mqtt_key]: [SigningKey; 2],
         ports: TlsPorts,

@@ -16,6 +16,7 @@ use crate::error::Error;
 use crate::limits::MAX_PAYLOAD_BYTES;
 use crate::live::check_key;
 use crate::log::Qos;
+use crate::settings::DshConfig;
 use crate::streams::{NewPublication, StreamPublisher};
 use crate::{DshState, DshStateExtractor};
 
@@ -95,7 +96,7 @@ async fn write(
 ) -> Result<Response, Error> {
     let (stream, key) = find_stream(app, topic)?;
     if app.access.rate_limiter.try_acquire(client).is_err() {
-        let limit = app.config.dsh.messages_per_second;
+        let limit = app.config.section::<DshConfig>().messages_per_second;
         let message = format!("A client may publish at most {limit} messages per second (dsh.messages_per_second).");
         return Err(Problem {
             header: Some(("retry-after", "1")),

@@ -12,6 +12,8 @@ use futures_util::future::BoxFuture;
 use tidegate_base::config::Config;
 use tokio::sync::mpsc;
 
+use crate::settings::KafkaConfig;
+
 /// A connection to one cluster.
 pub trait KafkaClient: Send + Sync {
     /// Returns the name and the number of partitions of every topic that the user may see.
@@ -133,20 +135,27 @@ pub(crate) enum ClientErrorKind {
     Other,
 }
 
-/// Creates the client if `kafka.bootstrap_servers` is set. It connects in the background.
-///
-/// # Errors
 /// Fails if the settings are invalid, or this build has no Kafka client.
-pub fn create(config: &Config) -> anyhow::Result<Option<Arc<dyn KafkaClient>>> {
-    if config.kafka.bootstrap_servers.is_none() {
-        return Ok(None);
+pub(crate) fn check(config: &Config) -> anyhow::Result<()> {
+    let settings = config.section::<KafkaConfig>();
+    if settings.bootstrap_servers.is_none() {
+        return Ok(());
     }
-    config.kafka.check().map_err(anyhow::Error::msg)?;
+    settings.check().map_err(anyhow::Error::msg)?;
     #[cfg(feature = "kafka")]
-    return Ok(Some(Arc::new(super::librdkafka::Librdkafka::new(config)?)));
+    return super::properties::from_config(settings).map(drop);
     #[cfg(not(feature = "kafka"))]
     anyhow::bail!(
         "kafka.bootstrap_servers is set, but this build has no Kafka client: install the Debian package for x86-64 or \
          aarch64, or build with 'cargo build --release --features kafka'"
     )
+}
+
+/// Creates the client if `kafka.bootstrap_servers` is set. It connects in the background.
+pub(crate) fn create(config: &Config) -> anyhow::Result<Option<Arc<dyn KafkaClient>>> {
+    #[cfg(feature = "kafka")]
+    if config.section::<KafkaConfig>().bootstrap_servers.is_some() {
+        return Ok(Some(Arc::new(super::librdkafka::Librdkafka::new(config)?)));
+    }
+    check(config).map(|()| None)
 }

@@ -11,7 +11,7 @@
 //! A stream has one topic for each *origin*, which is `dsh` or a tenant. `seq` is a record's sequence number in the
 //! local log. A *run* is one opening of a stream. An *echo* is a local record that is read back from Kafka.
 
-pub mod client;
+pub(crate) mod client;
 #[cfg(feature = "kafka")]
 mod librdkafka;
 mod partition;
@@ -28,12 +28,11 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use metrics::counter;
 use parking_lot::Mutex;
 use tidegate_base::clock::Clock;
-use tidegate_base::config::{Config, KafkaAcknowledgement};
+use tidegate_base::config::Config;
 use tidegate_base::process::supervisor::supervised;
-use tidegate_engine::output::kinds::kafka::transport::KafkaOutputError;
+use tidegate_client::failure::{ClientFailure, ClientFailureKind, Suspicion};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -43,9 +42,11 @@ use self::client::{ClientErrorKind, KafkaClient, OutgoingRecord, ProducerKind, T
 use self::partition::Partition;
 use self::receiving::PartitionImporter;
 use self::status::DropReason;
-pub use self::status::{ConnectionState, DroppedRecords, KafkaStatus, StreamStatus};
+pub(crate) use self::status::{ConnectionState, DroppedRecords, KafkaStatus};
 use self::topics::{KafkaStream, TopicState};
 use super::log::sqlite::replication::{PartitionId, Replica, ReplicationOptions};
+use crate::metrics;
+use crate::settings::{DshConfig, KafkaAcknowledgement, KafkaConfig};
 
 /// The prefix of all topics that belong to streams.
 pub(super) const TOPIC_PREFIX: &str = "stream.";
@@ -59,6 +60,12 @@ type TopicListing = HashMap<String, BTreeMap<Arc<str>, u32>>;
 pub(super) fn parse_topic(topic: &str) -> Option<(&str, &str)> {
     let (stream, origin) = topic.strip_prefix(TOPIC_PREFIX)?.split_once('.')?;
     (!stream.is_empty() && !origin.is_empty() && !origin.contains('.')).then_some((stream, origin))
+}
+
+/// The failure of an output if the cluster is overloaded or has an internal error. The message may be the cause,
+/// because this includes a record that the cluster finds invalid.
+pub(super) fn unavailable(reason: String) -> ClientFailure {
+    ClientFailure::new(ClientFailureKind::Unavailable, reason).with_suspicion(Suspicion::Weak)
 }
 
 /// The cluster, and the streams that it backs.
@@ -89,17 +96,18 @@ impl Kafka {
         tasks: TaskTracker,
     ) -> Arc<Self> {
         DropReason::register();
-        counter!("tidegate_kafka_records_sent_total").increment(0);
-        counter!("tidegate_kafka_records_received_total").increment(0);
+        metrics::KAFKA_RECORDS_SENT.increment(0);
+        metrics::KAFKA_RECORDS_RECEIVED.increment(0);
+        let settings = config.section::<KafkaConfig>();
         let kafka = Arc::new(Self {
             client,
-            bootstrap_servers: config.kafka.bootstrap_servers.clone().unwrap_or_default(),
+            bootstrap_servers: settings.bootstrap_servers.clone().unwrap_or_default(),
             options: ReplicationOptions {
-                max_spool_bytes: config.kafka.spool_bytes,
-                waits_for_cluster: config.kafka.acknowledge == KafkaAcknowledgement::Cluster,
-                timeout: Duration::from_secs(config.kafka.timeout_seconds),
+                max_spool_bytes: settings.spool_bytes,
+                waits_for_cluster: settings.acknowledge == KafkaAcknowledgement::Cluster,
+                timeout: Duration::from_secs(settings.timeout_seconds),
             },
-            max_record_bytes: config.dsh.record_bytes,
+            max_record_bytes: config.section::<DshConfig>().record_bytes,
             clock,
             connection: ConnectionState::Connecting.into(),
             listing: watch::Sender::default(),
@@ -108,7 +116,7 @@ impl Kafka {
             stopping: stopping.clone(),
             tasks,
         });
-        let discovery = kafka.clone().run_discovery(Duration::from_secs(config.kafka.discovery_seconds));
+        let discovery = kafka.clone().run_discovery(Duration::from_secs(settings.discovery_seconds));
         tokio::spawn(supervised("Kafka discovery", stopping.run_until_cancelled_owned(discovery)));
         kafka
     }
@@ -167,18 +175,16 @@ impl Kafka {
         &self,
         topic: &str,
         record: OutgoingRecord<'_>,
-    ) -> BoxFuture<'static, Result<(), KafkaOutputError>> {
+    ) -> BoxFuture<'static, Result<(), ClientFailure>> {
         let failures = self.client.produce(ProducerKind::Output, topic, &[record]);
         failures
             .map(|mut failures| match failures.pop() {
                 None => Ok(()),
-                Some((_, error)) if error.kind == ClientErrorKind::Other => {
-                    Err(KafkaOutputError::Unavailable(error.message))
-                }
+                Some((_, error)) if error.kind == ClientErrorKind::Other => Err(unavailable(error.message)),
                 Some((_, error)) if error.kind == ClientErrorKind::TooLarge => {
-                    Err(KafkaOutputError::TooLarge(error.message))
+                    Err(ClientFailure::new(ClientFailureKind::Refused, error.message).with_suspicion(Suspicion::Strong))
                 }
-                Some((_, error)) => Err(KafkaOutputError::Refused(error.message)),
+                Some((_, error)) => Err(ClientFailure::new(ClientFailureKind::Refused, error.message)),
             })
             .boxed()
     }

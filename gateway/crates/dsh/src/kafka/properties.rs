@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, bail};
-use tidegate_base::config::{KafkaConfig, SaslMechanism};
 use tidegate_base::text::text_encoding::read_small_text;
+
+use crate::settings::{KafkaConfig, SaslMechanism};
 
 /// Properties on which the delivery guarantees depend, with their aliases.
 const RESERVED: [&str; 19] = [
@@ -97,7 +98,6 @@ fn parse(text: &str) -> anyhow::Result<Properties> {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
-    use tidegate_base::config::Config;
     use tidegate_base::text::text_encoding::MAX_FILE_BYTES;
 
     use super::*;
@@ -106,7 +106,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, contents).unwrap();
         let properties_file = Some(file.path().to_owned());
-        let config = KafkaConfig { sasl_mechanism: SaslMechanism::Plain, properties_file, ..Config::default().kafka };
+        let config = KafkaConfig { sasl_mechanism: SaslMechanism::Plain, properties_file, ..KafkaConfig::default() };
         from_config(&config).map_err(|error| format!("{error:#}"))
     }
 
@@ -149,7 +149,7 @@ mod tests {
     fn missing_file_is_named() {
         let directory = tempfile::tempdir().unwrap();
         let properties_file = Some(directory.path().join("kafka.properties"));
-        let error = from_config(&KafkaConfig { properties_file, ..Config::default().kafka }).unwrap_err().to_string();
+        let error = from_config(&KafkaConfig { properties_file, ..KafkaConfig::default() }).unwrap_err().to_string();
         assert!(
             error.starts_with("cannot use kafka.properties_file ") && error.ends_with("/kafka.properties"),
             "{error}"

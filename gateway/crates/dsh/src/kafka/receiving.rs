@@ -5,7 +5,6 @@ use std::ops::Range;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use metrics::counter;
 use prost::Message as _;
 use tidegate_base::telemetry::LogThrottle;
 use tokio::sync::mpsc;
@@ -18,6 +17,7 @@ use super::status::{DropReason, ProblemKey};
 use super::topics::TopicState;
 use crate::log::sqlite::replication::ImportedRecord;
 use crate::log::{Envelopes, RecordEntry};
+use crate::metrics;
 
 /// How often the position is saved if no import has saved it. After a crash, we only read some records again.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -178,7 +178,7 @@ impl<'a> PartitionImporter<'a> {
                 }
             }
             self.saved.0 = position.clone();
-            counter!("tidegate_kafka_records_received_total").increment(count);
+            metrics::KAFKA_RECORDS_RECEIVED.increment(count);
         }
         for (reason, (first_offset, count)) in dropped {
             stream.health.count_dropped(reason, count);

@@ -10,7 +10,6 @@
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use metrics::counter;
 use tokio::time::{sleep, timeout};
 
 use super::client::{ClientError, ClientErrorKind, OutgoingRecord, ProducerKind, RECORD_ID_HEADER};
@@ -19,6 +18,7 @@ use super::status::{DropReason, ProblemKey};
 use super::topics::{BATCH_OVERHEAD_BYTES, RECORD_OVERHEAD_BYTES};
 use crate::log::RecordAppendError;
 use crate::log::sqlite::replication::SpooledRecord;
+use crate::metrics;
 
 const MAX_BATCH_BYTES: usize = 512 << 10;
 /// How long to delay an earlier run's records, while the receiver finds out which of them Kafka already has.
@@ -84,7 +84,7 @@ impl SpoolSender<'_> {
             let has_failed = |index: usize| failures.binary_search_by_key(&index, |(index, _)| *index).is_ok();
             let last_written = (0..batch.len()).rfind(|index| !has_failed(*index));
             highest_written = highest_written.max(last_written.map_or(0, |index| batch[index].seq));
-            counter!("tidegate_kafka_records_sent_total").increment((batch.len() - failures.len()) as u64);
+            metrics::KAFKA_RECORDS_SENT.increment((batch.len() - failures.len()) as u64);
             let Some((_, error)) = failures.first() else { continue };
             match error.kind {
                 ClientErrorKind::TooLarge => {

@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use metrics::{Counter, counter};
 use parking_lot::Mutex;
-use tidegate_base::telemetry::register_at_zero;
 
 use crate::log::RecordFault;
 use crate::log::sqlite::replication::PartitionId;
+use crate::metrics;
 
 /// How long the status reports an event that needs no repair.
 const INCIDENT_DURATION: Duration = Duration::from_secs(3600);
@@ -88,13 +87,10 @@ impl DropReason {
     /// Registers the counters at zero, so that alerts see their first increase.
     pub(super) fn register() {
         let own = [Self::NULL_VALUE, Self::TOO_LARGE, Self::LATEST_FULL, Self::EXPIRED, Self::REJECTED];
-        register_at_zero(records_dropped, &own.map(|reason| reason.0));
-        register_at_zero(records_dropped, &RecordFault::REASONS);
+        for reason in own.map(|reason| reason.0).into_iter().chain(RecordFault::REASONS) {
+            metrics::KAFKA_RECORDS_DROPPED.of(reason).increment(0);
+        }
     }
-}
-
-fn records_dropped(reason: &'static str) -> Counter {
-    counter!("tidegate_kafka_records_dropped_total", "reason" => reason)
 }
 
 impl From<RecordFault> for DropReason {
@@ -143,7 +139,7 @@ impl StreamHealth {
 
     pub(super) fn count_dropped(&self, reason: DropReason, count: u64) {
         if count > 0 {
-            records_dropped(reason.0).increment(count);
+            metrics::KAFKA_RECORDS_DROPPED.of(reason.0).increment(count);
             let mut dropped = self.dropped.lock();
             let earlier = dropped.get(&reason).map_or(0, |(count, _)| *count);
             dropped.insert(reason, (earlier + count, Instant::now()));

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use schemars::JsonSchema;
 use serde::Serialize;
-use tidegate_base::telemetry::messages_dropped;
+use tidegate_engine::metrics::MESSAGES_DROPPED;
 use tidegate_server::mqtt::codec::publish_packet;
 use tidegate_server::mqtt::topics::{TopicFilter, TopicTree, compare_keys};
 
@@ -112,7 +112,7 @@ impl LiveStream {
             dropped_count += inboxes.iter().filter(|inbox| !inbox.push(&self.stream, publication, &packet)).count();
         });
         if dropped_count > 0 {
-            messages_dropped("slow_client").increment(dropped_count as u64);
+            MESSAGES_DROPPED.of("slow_client").increment(dropped_count as u64);
         }
     }
 

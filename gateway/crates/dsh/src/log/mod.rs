@@ -4,7 +4,7 @@ pub(crate) mod envelope;
 mod key_signature;
 pub(crate) mod partitioner;
 pub(crate) mod record;
-pub mod sqlite;
+pub(crate) mod sqlite;
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use tidegate_base::telemetry::messages_dropped;
+use tidegate_engine::metrics::MESSAGES_DROPPED;
 use tidegate_server::mqtt::topics::{MAX_CLIENT_FILTER_BYTES, TopicTree, estimated_bytes};
 use tidegate_store::StoreError;
 
@@ -152,7 +152,7 @@ impl ClientSubscriptions {
 
     /// Counts the pending messages as dropped, when the client is disconnected for not reading.
     pub(super) fn count_undelivered(&self) {
-        messages_dropped("stalled_client").increment(self.inbox.pending_count() as u64);
+        MESSAGES_DROPPED.of("stalled_client").increment(self.inbox.pending_count() as u64);
     }
 }
 

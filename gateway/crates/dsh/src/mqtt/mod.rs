@@ -19,7 +19,7 @@ use super::access::token_handlers::count_refused_token;
 use super::access::tokens::MessagingTokenError;
 
 /// Opens sessions for clients with an MQTT token, ignoring their user name and client id.
-pub struct DshSessionFactory(pub Arc<DshState>);
+pub(crate) struct DshSessionFactory(pub Arc<DshState>);
 
 impl SessionFactory for DshSessionFactory {
     fn open<'a>(

@@ -20,6 +20,7 @@ use crate::access::tokens::MqttClaims;
 use crate::limits::MAX_PAYLOAD_BYTES;
 use crate::live::check_key;
 use crate::log::Qos;
+use crate::settings::DshConfig;
 use crate::streams::NewPublication;
 
 pub(super) struct DshSession {
@@ -118,7 +119,7 @@ impl Session for DshSession {
     }
 
     fn write_timeout(&self) -> Option<Duration> {
-        Some(Duration::from_secs(self.app.config.dsh.stalled_seconds))
+        Some(Duration::from_secs(self.app.config.section::<DshConfig>().stalled_seconds))
     }
 
     fn on_write_timeout(&mut self) {

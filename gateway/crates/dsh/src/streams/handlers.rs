@@ -23,6 +23,7 @@ use super::settings::SettingsBody;
 use super::{Stream, StreamSettings};
 use crate::error::Error;
 use crate::live::LatestUsage;
+use crate::settings::DshConfig;
 use crate::{DshState, DshStateExtractor};
 
 /// The path of the list of streams.
@@ -146,7 +147,7 @@ pub async fn store(
         return Ok((stream, false));
     }
     let settings = update(StreamSettings::default())?;
-    let limit = app.config.dsh.streams;
+    let limit = app.config.section::<DshConfig>().streams;
     if app.streams.list().len() >= limit {
         let message = format!("There may be at most {limit} streams (dsh.streams); delete one that is not needed.");
         return Err(Problem::new(ProblemKind::Invalid, message));

@@ -2,19 +2,32 @@
 
 use std::sync::Arc;
 
-use futures_util::FutureExt as _;
-use futures_util::future::{BoxFuture, ready};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tidegate_base::message::Tenant;
-use tidegate_engine::output::kinds::kafka::transport::{KafkaMessage, KafkaOutputError, KafkaSink};
+use tidegate_client::failure::{ClientFailure, ClientFailureKind};
 use tidegate_server::access::DEFAULT_TENANT;
 
 use super::{NewPublication, Stream, StreamPublisher, StreamRegistry};
 use crate::kafka::client::OutgoingRecord;
-use crate::kafka::{Kafka, TOPIC_PREFIX, parse_topic};
+use crate::kafka::{Kafka, TOPIC_PREFIX, parse_topic, unavailable};
 use crate::log::{EXTERNAL_ORIGIN, Envelopes, Qos};
 
-impl KafkaSink for StreamRegistry {
-    fn check(&self, tenant: &Tenant, topic: &str) -> Result<(), String> {
+/// An output's message to a Kafka topic.
+pub(crate) struct KafkaMessage<'a> {
+    pub(crate) topic: &'a str,
+    /// Identifies the message's source. It is not escaped.
+    pub(crate) key: String,
+    pub(crate) value: Bytes,
+    /// `Content-Type`, the `Tidegate-` headers, and the output's own headers, whose values are secrets.
+    pub(crate) headers: Vec<(&'a str, &'a str)>,
+    /// Whether the message becomes the latest value of its key. Only set for a stream's topic.
+    pub(crate) retained: bool,
+}
+
+impl StreamRegistry {
+    /// Checks that `tenant` may write to `topic`, and that Kafka is configured.
+    pub(crate) fn check_kafka_output(&self, tenant: &Tenant, topic: &str) -> Result<(), String> {
         if let (kafka, Some(stream)) = self.authorize(tenant, topic)? {
             // Only to have the topic ready for the first message.
             let _ = kafka.prepare_topic(&stream.name, tenant.as_str());
@@ -22,12 +35,6 @@ impl KafkaSink for StreamRegistry {
         Ok(())
     }
 
-    fn produce(&self, message: KafkaMessage) -> BoxFuture<'static, Result<(), KafkaOutputError>> {
-        self.try_produce(message).unwrap_or_else(|error| ready(Err(error)).boxed())
-    }
-}
-
-impl StreamRegistry {
     /// Checks that `tenant` may write to `topic`, and returns the stream that the topic belongs to. All tenants share
     /// the gateway's Kafka user, so Kafka's ACLs cannot tell them apart.
     fn authorize(&self, tenant: &Tenant, topic: &str) -> Result<(&Kafka, Option<Arc<Stream>>), String> {
@@ -50,17 +57,23 @@ impl StreamRegistry {
         Ok((kafka, Some(stream)))
     }
 
-    fn try_produce(
+    /// Queues the record at once, in call order. The future resolves when all in-sync replicas have it. In a stream's
+    /// topic, the output's name is recorded as the `publisher`.
+    pub(crate) fn produce_to_kafka(
         &self,
-        message: KafkaMessage,
-    ) -> Result<BoxFuture<'static, Result<(), KafkaOutputError>>, KafkaOutputError> {
-        let KafkaMessage { topic, tenant, publisher, key, value, headers, retained } = message;
-        let (kafka, stream) = self.authorize(&tenant, &topic).map_err(KafkaOutputError::Refused)?;
-        kafka.connection_error().map(KafkaOutputError::Unreachable).map_or(Ok(()), Err)?;
+        tenant: &Tenant,
+        publisher: &str,
+        KafkaMessage { topic, key, value, headers, retained }: KafkaMessage<'_>,
+    ) -> Result<BoxFuture<'static, Result<(), ClientFailure>>, ClientFailure> {
+        let (kafka, stream) =
+            self.authorize(tenant, topic).map_err(|reason| ClientFailure::new(ClientFailureKind::Refused, reason))?;
+        if let Some(reason) = kafka.connection_error() {
+            return Err(ClientFailure::new(ClientFailureKind::Unreachable, reason));
+        }
         let (partition, Envelopes { key, data }) = match stream {
             None => (None, Envelopes { key: key.into(), data: value }),
             Some(stream) => {
-                kafka.prepare_topic(&stream.name, tenant.as_str()).map_err(KafkaOutputError::Unavailable)?;
+                kafka.prepare_topic(&stream.name, tenant.as_str()).map_err(unavailable)?;
                 let partition = stream.partition(&key);
                 let publication = NewPublication {
                     key,
@@ -69,11 +82,10 @@ impl StreamRegistry {
                     qos: Qos::Reliable,
                     ..NewPublication::default()
                 };
-                let entry = StreamPublisher::service(tenant.as_str(), &publisher).encode_entry(publication);
+                let entry = StreamPublisher::service(tenant.as_str(), publisher).encode_entry(publication);
                 (Some(partition), entry.into_envelopes())
             }
         };
-        let headers = headers.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-        Ok(kafka.push(&topic, OutgoingRecord { partition, time_ms: None, key: &key, value: &data, headers }))
+        Ok(kafka.push(topic, OutgoingRecord { partition, time_ms: None, key: &key, value: &data, headers }))
     }
 }

@@ -1,11 +1,11 @@
 //! The registry of streams. Each stream has a name, settings, a log and in-memory state.
 
-mod forwarding;
 pub mod handlers;
 mod input_source;
 mod kafka_output;
 mod publishing;
 mod settings;
+pub(crate) mod site_file_section;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,6 +21,7 @@ use tidegate_server::http::problem::{Problem, ProblemKind};
 use tidegate_store::{Statement, StoreError, Value};
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::kafka_output::KafkaMessage;
 pub(crate) use self::publishing::{NewPublication, NewRecord, StreamPublisher};
 pub use self::settings::StreamSettings;
 use super::kafka::{Kafka, KafkaStatus};

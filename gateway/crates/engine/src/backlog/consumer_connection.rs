@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tidegate_base::telemetry::counters;
 use tidegate_store::StoreError;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -26,6 +25,7 @@ use super::topic_registry::TopicRegistry;
 use crate::backlog::topic_key::TopicKey;
 use crate::consumer::{AckOutcome, ConsumerGroup, ConsumerKind, GroupLimits, JoinError, MemberId};
 use crate::losses::{Loss, LossReason};
+use crate::metrics;
 
 /// Identifies the consumer that a client connects to.
 pub struct AttachRequest {
@@ -204,8 +204,8 @@ impl ConsumerConnection {
         stats.delivered += claimed.len() as u64;
         stats.redelivered += redelivered;
         delivered.add(claimed.len() as u64, Instant::now());
-        counters().messages_delivered.increment(claimed.len() as u64);
-        counters().messages_redelivered.increment(redelivered);
+        metrics::MESSAGES_DELIVERED.increment(claimed.len() as u64);
+        metrics::MESSAGES_REDELIVERED.increment(redelivered);
         gaps.flag_gaps(&mut claimed);
         claimed
     }
@@ -326,7 +326,7 @@ impl ConsumerConnection {
             connected.record_answer(self.member, stats);
             stats.newest_acknowledged = ids.iter().map(|id| message_id(*id)).fold(stats.newest_acknowledged, u64::max);
             stats.acknowledged.add(ids.len() as u64, Instant::now());
-            counters().messages_acknowledged.increment(ids.len() as u64);
+            metrics::MESSAGES_ACKNOWLEDGED.increment(ids.len() as u64);
             stats.last_ack_ms = Some(self.topics.wall_ms());
             stats.oversized_bytes = None;
         })

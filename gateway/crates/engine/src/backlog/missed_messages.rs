@@ -2,9 +2,8 @@
 
 use std::str::FromStr;
 
-use tidegate_base::telemetry::messages_dropped;
-
 use crate::losses::LossReason;
+use crate::metrics;
 
 /// Why a consumer missed messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,7 +92,7 @@ impl DropStatistics {
         if messages == 0 {
             return;
         }
-        messages_dropped(reason.as_str()).increment(messages);
+        metrics::MESSAGES_DROPPED.of(reason.as_str()).increment(messages);
         match reason {
             MissReason::Expired => self.expired += messages,
             MissReason::Evicted | MissReason::Parked | MissReason::Full => self.overflowed += messages,

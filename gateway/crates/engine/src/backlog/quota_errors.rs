@@ -11,7 +11,7 @@ use super::{ConsumerStatistics, TopicKey, TopicRegistry, TopicStatistics};
 /// A request's messages were rejected because a topic's backlog has reached its quota.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the backlog quota of topic '{}' would be exceeded ({}): {}{}",
+    "the backlog quota of queue '{}' would be exceeded ({}): {}{}",
     topic.name,
     self.describe_usage(),
     cause.as_ref().map_or_else(String::new, |cause| cause.advice(&topic.name)),
@@ -67,7 +67,7 @@ impl QuotaExceeded {
 
     fn describe_remedy(&self) -> String {
         if self.is_shared_limit {
-            "raise store.max_bytes, which limits the backlogs of all topics together".to_owned()
+            "raise store.max_bytes, which limits the backlogs of all queues together".to_owned()
         } else {
             format!("raise the quota (PUT /tidegate/v1/topics/persistent/{})", self.topic.name)
         }

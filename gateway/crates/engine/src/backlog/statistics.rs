@@ -28,7 +28,7 @@ pub struct TopicStatistics {
     pub key: Arc<TopicKey>,
     /// The topic's effective settings.
     pub policy: TopicPolicy,
-    /// The size at which the topic is full. It is below the policy's quota if all backlogs together are limited.
+    /// The size at which the queue is full. It is below the policy's quota if all backlogs together are limited.
     pub quota_bytes: u64,
     /// Number of stored messages.
     pub messages: u64,
@@ -50,7 +50,7 @@ pub struct TopicStatistics {
     pub rate_out: f64,
     /// The messages that its consumers have missed.
     pub drops: DropStatistics,
-    /// Whether the topic keeps its messages for a first consumer that has not connected yet.
+    /// Whether the queue keeps its messages for a first consumer that has not connected yet.
     pub awaits_first_consumer: bool,
     /// What that first consumer will get from history.
     pub first_catching_up: Option<CatchingUp>,

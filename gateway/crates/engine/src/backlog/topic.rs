@@ -196,7 +196,7 @@ impl Topic {
         ids.iter().filter_map(|id| log.position(*id)).map(|index| log.entries.at(index).len as usize).sum()
     }
 
-    /// The size at which the topic is full: its own quota, or its share of the store if that is less.
+    /// The size at which the queue is full: its own quota, or its share of the store if that is less.
     #[must_use]
     pub fn quota_bytes(&self) -> u64 {
         self.log().quota_bytes()

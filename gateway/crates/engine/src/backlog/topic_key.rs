@@ -32,9 +32,9 @@ impl TopicKey {
         owning_output(&self.name).filter(|_| !self.non_persistent)
     }
 
-    /// Whether the topic belongs to a single subscription of a protocol family, and is named like `ngsi-ld:1234`. Such
-    /// a topic never rejects a message, because the change that the message reports has already happened. The topic's
-    /// consumer gets gap messages instead.
+    /// Whether the topic belongs to a protocol family, usually to one of its subscriptions. The names that users give
+    /// to topics have no colon. Such a topic never rejects a message, because the change that the message reports has
+    /// already happened. The topic's consumer gets gap messages instead.
     #[must_use]
     pub fn is_subscription_owned(&self) -> bool {
         self.name.contains(':')

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use tidegate_base::telemetry::messages_dropped;
 
 use super::bypass::Bypass;
 use super::consumer_state::{ConsumerState, Consumers};
@@ -14,6 +13,7 @@ use super::topic_entry::{TopicEntry, Volume, position};
 use super::topic_settings::TopicPolicy;
 use crate::backlog::rate_meter::RateMeter;
 use crate::consumer::Cursor;
+use crate::metrics;
 
 /// A non-persistent topic's ids are the time in ms, shifted left by this many bits. One millisecond then has more ids
 /// than a commit has messages.
@@ -82,12 +82,12 @@ pub(super) fn needed_below(
 
 pub(super) fn count_lost(messages: u64) {
     if messages > 0 {
-        messages_dropped("lag").increment(messages);
+        metrics::MESSAGES_DROPPED.of("lag").increment(messages);
     }
 }
 
 impl TopicLog {
-    /// The size at which the topic is full.
+    /// The size at which the queue is full.
     pub(super) fn quota_bytes(&self) -> u64 {
         self.policy.max_bytes().min(self.shared_quota_bytes)
     }

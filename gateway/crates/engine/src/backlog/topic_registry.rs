@@ -177,7 +177,7 @@ impl TopicRegistry {
         self.losses().record(Loss::of_queue(key, reason, count, now_ms..=now_ms));
     }
 
-    /// Whose defaults a topic has. The topic need not exist.
+    /// Whose defaults a queue has. The topic need not exist.
     pub(crate) fn origin(&self, key: &TopicKey) -> QueueOrigin {
         self.configured_policy(key).origin
     }

@@ -15,14 +15,14 @@ use tidegate_store::{Statement, StoreError, Value, WriteConnection};
 
 use super::TopicKey;
 
-/// Whose defaults a topic has.
+/// Whose defaults a queue has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 #[schemars(inline)]
 pub enum QueueOrigin {
-    /// Messages do not expire, and the topic may use its share of the store.
+    /// Messages do not expire, and the queue may use its share of the store.
     Tidegate,
-    /// The topic has the quota and the time to live of the configuration, and rejects messages when it is full.
+    /// The queue has the quota and the time to live of the configuration, and rejects messages when it is full.
     Cumulocity,
 }
 
@@ -46,7 +46,7 @@ impl FromStr for QueueOrigin {
     }
 }
 
-/// What happens when a message would exceed its topic's quota.
+/// What happens when a message would exceed its queue's quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 #[schemars(inline)]
@@ -85,13 +85,13 @@ impl FromStr for OnFull {
     }
 }
 
-/// The explicitly configured settings of a topic or a tenant. A topic inherits the others from its tenant, and then
+/// The explicitly configured settings of a queue or a tenant. A queue inherits the others from its tenant, and then
 /// from its origin.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(deny_unknown_fields)]
 pub struct TopicSettings {
-    /// Whose defaults the topic has. The topic's first subscription decides that, and a reset does not change it. A
+    /// Whose defaults the queue has. The queue's first subscription decides that, and a reset does not change it. A
     /// tenant has no origin.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub origin: Option<QueueOrigin>,

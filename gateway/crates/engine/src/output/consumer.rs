@@ -124,12 +124,12 @@ impl Output {
         self.changed.notify_one();
     }
 
-    /// Sends a test message, even if the consumer is paused.
+    /// Sends a test message, even if the output is paused.
     pub async fn send_test(&self, now_ms: i64) -> Result<(), ClientFailure> {
         self.send_now(0, &test_frame(&self.topic, now_ms), false).await
     }
 
-    /// Sends a dead letter again, even if the consumer is paused.
+    /// Sends a dead letter again, even if the output is paused.
     pub async fn retry(&self, message_id: u64, stored: &Bytes) -> Result<(), ClientFailure> {
         self.send_now(message_id, stored, self.dead_letters.is_overtaken(message_id)).await?;
         self.dead_letters.record_overtaking(message_id, stored);

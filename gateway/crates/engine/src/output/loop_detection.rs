@@ -285,7 +285,7 @@ struct TracedMessage {
 
 impl LoopTrace {
     /// Remembers the payload. Call this before it is sent.
-    pub(super) fn record(&self, payload: &[u8]) {
+    pub fn record(&self, payload: &[u8]) {
         let Some(TracedMessage { guard, topic, message }) = &self.0 else { return };
         let OutputLoopGuard { detector, tenant, endpoint, .. } = &**guard;
         let is_broker = endpoint.scheme.starts_with("mqtt");

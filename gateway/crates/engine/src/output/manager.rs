@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Uri;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use sqlx::sqlite::SqliteRow;
 use sqlx::{Row as _, SqlitePool};
 use tidegate_base::clock::Clock;
@@ -31,11 +31,9 @@ use super::formats::cumulocity::UplinkSpec;
 use super::formats::influx::InfluxState;
 use super::formats::influx::units::UnitDirectory;
 use super::formats::tidegate::LinkSpec;
-use super::kinds::home_assistant::{GatewayIds, check_output_count};
 use super::kinds::http::transport::HttpTransport;
-use super::kinds::kafka::transport::KafkaSink;
 use super::kinds::mqtt::BrokerPool;
-use super::kinds::stream::transport::StreamSink;
+use super::kinds::{OutputKinds, TargetRight};
 use super::loop_detection::{LoopDetector, OutputLoopGuard};
 use super::pacer::Pacer;
 use super::services::{OutputServices, TransportContext};
@@ -57,7 +55,7 @@ pub enum CreateOutputError {
     #[error(transparent)]
     Target(#[from] InvalidInput),
     /// `limits.push_consumers` is reached.
-    #[error("there are {0} push consumers, and no more are allowed (limits.push_consumers)")]
+    #[error("there are {0} outputs, and no more are allowed (limits.push_consumers)")]
     TooMany(usize),
     /// The consumer is already connected, or a limit prevents creating it.
     #[error(transparent)]
@@ -71,7 +69,10 @@ pub enum CreateOutputError {
 #[derive(Clone)]
 pub struct OutputManager(Arc<OutputManagerState>);
 
+type TopicTest = Box<dyn Fn(&Tenant, &str) -> bool + Send + Sync>;
+
 struct OutputManagerState {
+    kinds: OutputKinds,
     services: OutputServices,
     sources: Arc<dyn SourceDirectory>,
     units: OnceLock<Arc<dyn UnitDirectory>>,
@@ -79,7 +80,8 @@ struct OutputManagerState {
     routes: Arc<RoutingTable>,
     dead_letters: DeadLetterStore,
     loops: Arc<LoopDetector>,
-    gateway_ids: Arc<GatewayIds>,
+    /// Inputs call it for each message, so it has no lock.
+    own_topics: OnceLock<TopicTest>,
     changed: Notify,
     /// Keeps concurrent edits in the same order on disk and in memory.
     update_lock: tokio::sync::Mutex<()>,
@@ -110,17 +112,16 @@ impl OutputManager {
         clock: Clock,
         stopping: CancellationToken,
         tasks: TaskTracker,
-        streams: Arc<dyn StreamSink>,
-        kafka: Arc<dyn KafkaSink>,
+        kinds: OutputKinds,
     ) -> anyhow::Result<Self> {
         let connector = ClientConnector::new(&config.push)?;
         Ok(Self(Arc::new(OutputManagerState {
+            kinds,
             services: OutputServices {
                 http: OutgoingHttpClient::new(&config.push, connector.clone(), clock.clone()),
                 brokers: BrokerPool::new(&config.push, connector.clone(), tasks.clone()),
                 connector,
-                streams,
-                kafka,
+                provided: RwLock::default(),
                 uplinks: OnceLock::new(),
                 links: OnceLock::new(),
             },
@@ -137,7 +138,7 @@ impl OutputManager {
                 clock.clone(),
             ),
             loops: Arc::new(LoopDetector::new()),
-            gateway_ids: Arc::default(),
+            own_topics: OnceLock::new(),
             changed: Notify::new(),
             update_lock: tokio::sync::Mutex::default(),
             writer,
@@ -166,6 +167,12 @@ impl OutputManager {
         self.0.units.get_or_init(|| directory);
     }
 
+    /// Sets what answers [`OutputManager::is_own_topic`]. Only one feature can call this, before the inputs start.
+    pub fn set_own_topics(&self, is_own: impl Fn(&Tenant, &str) -> bool + Send + Sync + 'static) {
+        let result = self.0.own_topics.set(Box::new(is_own));
+        assert!(result.is_ok(), "invariant: only one feature has its own topics");
+    }
+
     /// Restarts the stored outputs. Call this before clients can connect, so that no client attaches to one of
     /// them first.
     pub async fn resume(&self, readers: &SqlitePool) -> anyhow::Result<()> {
@@ -174,7 +181,7 @@ impl OutputManager {
             // start.
             if let Err(error) = self.resume_one(&row).await {
                 let (consumer, topic): (&str, &str) = (row.try_get("consumer")?, row.try_get("topic")?);
-                tracing::error!(error = error.to_string(), consumer, topic, "cannot resume a push consumer");
+                tracing::error!(error = error.to_string(), consumer, topic, "cannot resume an output");
             }
         }
         Ok(())
@@ -185,7 +192,7 @@ impl OutputManager {
         let (tenant, name) = (text("tenant")?.into(), text("topic")?.into());
         let topic = Arc::new(TopicKey { tenant, name, non_persistent: row.try_get("non_persistent")? });
         let id = row.try_get("id")?;
-        let target = OutputTarget::parse_stored(text("target")?, &JsonLimits::default())?;
+        let target = OutputTarget::parse_stored(&self.0.kinds, text("target")?, &JsonLimits::default())?;
         let settings = OutputSettings { target, paused: row.try_get("paused")? };
         let (last_delivered, dropped) = (row.try_get("last_delivered")?, row.try_get("dropped_dead_letters")?);
         let dead_letters = self.0.dead_letters.load(id, &topic, text("consumer")?, last_delivered, dropped).await?;
@@ -204,15 +211,29 @@ impl OutputManager {
         target.destination.check(&self.0.services, tenant).map_err(|error| error.within("push"))
     }
 
-    /// Fails if the tenant cannot have `added` more outputs to Home Assistant.
+    /// Checks that the item which a target writes to, if it exists, is open to the tenant.
+    ///
+    /// # Errors
+    /// Returns the reason as text.
+    pub fn check_access(&self, tenant: &Tenant, target: &OutputTarget) -> Result<(), String> {
+        target.destination.check_access(&self.0.services, tenant)
+    }
+
+    /// The rights that the target's kind requires, each with the reason.
+    pub fn required_rights(&self, tenant: &Tenant, target: &OutputTarget) -> Vec<(&'static str, TargetRight)> {
+        target.destination.required_rights(&self.0.services, tenant)
+    }
+
+    /// Fails if the tenant cannot have `added` more outputs of the target's kind.
     ///
     /// # Errors
     /// The error names the limits.
-    pub fn check_home_assistant_capacity(&self, tenant: &Tenant, added: usize) -> Result<(), String> {
+    pub fn check_capacity(&self, tenant: &Tenant, target: &OutputTarget, added: usize) -> Result<(), String> {
+        let Some(check_count) = target.kind.check_count else { return Ok(()) };
         let mut outputs = self.all();
-        outputs.retain(|output| output.settings().target.home_assistant().is_some());
+        outputs.retain(|output| output.settings().target.kind.selector == target.kind.selector);
         let of_tenant = outputs.iter().filter(|output| output.topic.tenant == *tenant).count();
-        check_output_count(of_tenant + added, outputs.len() + added)
+        check_count(of_tenant + added, outputs.len() + added)
     }
 
     /// Creates an output. An existing consumer that is not connected is converted, and keeps its backlog.
@@ -228,9 +249,7 @@ impl OutputManager {
         paused: bool,
     ) -> Result<Arc<Output>, CreateOutputError> {
         self.check_target(&topic.tenant, &target)?;
-        if target.home_assistant().is_some() {
-            self.check_home_assistant_capacity(&topic.tenant, 1).map_err(|reason| InvalidInput::new("push", reason))?;
-        }
+        self.check_capacity(&topic.tenant, &target, 1).map_err(|reason| InvalidInput::new("push", reason))?;
         if self.consumers().len() >= self.0.max_consumers {
             return Err(CreateOutputError::TooMany(self.0.max_consumers));
         }
@@ -384,7 +403,7 @@ impl OutputManager {
         self.activate(&output, output.settings());
         self.consumers().insert(output.id, output.clone());
         self.0.changed.notify_one();
-        self.0.tasks.spawn(supervised("push consumer", self.clone().serve(output.clone(), connection)));
+        self.0.tasks.spawn(supervised("output", self.clone().serve(output.clone(), connection)));
         output
     }
 
@@ -403,7 +422,7 @@ impl OutputManager {
         output.activate(ActiveSettings { settings, options: Some(options) });
         if !paused {
             let (unsubscribed, stopping) = (output.unsubscribed.clone(), self.0.stopping.clone());
-            self.0.tasks.spawn(supervised("push transport", async move {
+            self.0.tasks.spawn(supervised("output transport", async move {
                 tokio::select! {
                     () = transport.run() => {}
                     () = replaced.cancelled() => {}
@@ -426,7 +445,7 @@ impl OutputManager {
         if let Err(error) =
             self.0.writer.delete_rows(vec![Statement { sql: "DELETE FROM push WHERE id = ?", values }]).await
         {
-            tracing::warn!(%error, consumer = output.consumer, "cannot delete an unsubscribed push consumer");
+            tracing::warn!(%error, consumer = output.consumer, "cannot delete an unsubscribed output");
         }
     }
 
@@ -442,7 +461,7 @@ impl OutputManager {
     ) -> Result<(), AttachError> {
         let connection = self.attach(topic, consumer).await?;
         let manager = self.clone();
-        self.0.tasks.spawn(supervised("push consumer", async move {
+        self.0.tasks.spawn(supervised("output", async move {
             manager.run_sender(notifier, connection, &OutputStatus::default()).await
         }));
         Ok(())
@@ -472,9 +491,19 @@ impl OutputManager {
         &self.0.loops
     }
 
-    /// Inputs ask it which topics are those of outputs to Home Assistant.
-    pub fn gateway_ids(&self) -> &Arc<GatewayIds> {
-        &self.0.gateway_ids
+    /// Whether an output publishes the gateway's own devices on this topic. An input that read it would copy them.
+    pub fn is_own_topic(&self, tenant: &Tenant, topic: &str) -> bool {
+        self.0.own_topics.get().is_some_and(|is_own| is_own(tenant, topic))
+    }
+
+    /// The kinds of output.
+    pub fn kinds(&self) -> &OutputKinds {
+        &self.0.kinds
+    }
+
+    /// What the gateway and its features provide to the kinds.
+    pub fn services(&self) -> &OutputServices {
+        &self.0.services
     }
 
     /// Opens connections according to the `push` settings.

@@ -1,5 +1,4 @@
-//! Outputs, which send their messages to an HTTP endpoint, an MQTT broker, a stream or a Kafka topic. The
-//! commands and the site file call them outputs.
+//! Outputs, which send their messages to an HTTP endpoint, an MQTT broker, or a destination that a feature adds.
 //!
 //! They are loaded from the `push` table at startup, or created through the API. Each has a task that attaches to its
 //! consumer like a WebSocket connection does. The task ends when the consumer is unsubscribed, by whatever means.
@@ -20,7 +19,7 @@ pub mod plain_message;
 pub mod preview;
 mod rendering;
 mod services;
-pub(crate) mod shared_fields;
+pub mod shared_fields;
 pub mod skips;
 mod status;
 pub mod target_options;
@@ -31,3 +30,5 @@ pub mod transport;
 pub use self::consumer::{Output, OutputSettings};
 pub use self::kinds::http::transport::compress;
 pub use self::manager::{CreateOutputError, OutputManager};
+pub use self::services::{OutputServices, TransportContext};
+pub use self::status::{FailureStreak, OutputStatus};

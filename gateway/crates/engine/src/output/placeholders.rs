@@ -63,22 +63,27 @@ fn string_field<'a>(body: &'a [u8], name: &str) -> Option<Cow<'a, str>> {
 
 /// Where a template is used, which determines the escaping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum TemplateKind {
+pub enum TemplateKind {
     /// The path and query of a URL.
     Url,
     /// The topic in an MQTT URI. Its literal text is percent-encoded.
     MqttTopic,
-    StreamTopic,
+    /// A topic whose literal text is not encoded.
+    LiteralTopic,
     /// The body of an HTTP request.
     Body(BodySyntax),
 }
 
+/// The media type of a body, which determines the escaping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum BodySyntax {
+pub enum BodySyntax {
+    /// Plain text.
     Text,
     /// The placeholders must stand inside strings.
     Json,
+    /// A URL-encoded form.
     Form,
+    /// XML or HTML.
     Xml,
 }
 
@@ -90,7 +95,7 @@ enum Segment {
 
 /// A topic, URL path or body with its placeholders.
 #[derive(Clone, Debug)]
-pub(super) struct Template {
+pub struct Template {
     kind: TemplateKind,
     segments: Vec<Segment>,
 }
@@ -100,7 +105,7 @@ impl Template {
     ///
     /// # Errors
     /// Fails if a placeholder is unknown.
-    pub(super) fn parse(text: &str, kind: TemplateKind) -> Result<Option<Self>, InvalidInput> {
+    pub fn parse(text: &str, kind: TemplateKind) -> Result<Option<Self>, InvalidInput> {
         Ok(Some(Self::split(text, kind)?).filter(|template| template.segments.len() > 1))
     }
 
@@ -109,7 +114,7 @@ impl Template {
         let literal = |text: &str| {
             Segment::Literal(match kind {
                 TemplateKind::MqttTopic => percent_decode_str(text).decode_utf8_lossy().into_owned(),
-                TemplateKind::Url | TemplateKind::StreamTopic | TemplateKind::Body(_) => text.to_owned(),
+                TemplateKind::Url | TemplateKind::LiteralTopic | TemplateKind::Body(_) => text.to_owned(),
             })
         };
         let is_name = |name: &&str| {

@@ -3,6 +3,7 @@
 //! The stored form is the user's JSON with a few additions, and not the serialized structs, so that responses and site
 //! exports show the fields that the user has written.
 
+use std::any::Any;
 use std::sync::Arc;
 
 use hyper::header::HeaderValue;
@@ -17,18 +18,14 @@ use tidegate_client::target_secrets;
 use super::formats::influx::series_fields;
 use super::formats::tidegate::LinkOptions;
 use super::formats::{self, Format};
-use super::kinds::home_assistant::HomeAssistantConfig;
-use super::kinds::{Destination, OutputKind};
+use super::kinds::{Destination, OutputKind, OutputKinds, UsedItem};
 use super::placeholders::Template;
 use crate::audit::View;
-
-/// A former option, which stored outputs, site files and revisions may have. Refusing it would fail the gateway's start.
-const IGNORED_FIELD: &str = "deadLetters";
 
 /// Where an output sends its messages, and in which form.
 #[derive(Clone)]
 pub struct OutputTarget {
-    kind: &'static OutputKind,
+    pub(super) kind: Arc<OutputKind>,
     pub(super) destination: Arc<dyn Destination>,
     pub(super) format: Arc<dyn Format>,
     /// The topic, or the URL's path and query, if it has placeholders.
@@ -46,12 +43,6 @@ impl std::fmt::Debug for OutputTarget {
 }
 
 impl OutputTarget {
-    /// Whether the target is a stream of this gateway or a Kafka topic.
-    #[must_use]
-    pub fn is_stream_or_kafka(&self) -> bool {
-        self.destination.needs_stream_role()
-    }
-
     /// Whether the target is an uplink, to Cumulocity or to a central Tidegate.
     #[must_use]
     pub fn is_uplink(&self) -> bool {
@@ -85,13 +76,13 @@ impl OutputTarget {
     /// Whether the target may set the values of devices.
     #[must_use]
     pub fn sets_values(&self) -> bool {
-        self.format.sets_values() || self.home_assistant().is_some_and(HomeAssistantConfig::sets_values)
+        self.format.sets_values() || self.destination.sets_values()
     }
 
     /// Why history must not be replayed to this target, if it must not.
     #[must_use]
     pub fn replay_refusal(&self) -> Option<&'static str> {
-        if self.home_assistant().is_some() || self.stored["retained"] == true {
+        if !self.takes_messages() || self.stored["retained"] == true {
             Some("this output sends retained states, which old values would replace")
         } else if self.stored["format"] == "template" {
             Some("this output has the format template, for phone alerts and chats, where old data would look new")
@@ -100,24 +91,51 @@ impl OutputTarget {
         }
     }
 
-    /// The fields of an output to Home Assistant.
+    /// The title of the target's kind, such as `HTTP`.
     #[must_use]
-    pub fn home_assistant(&self) -> Option<&HomeAssistantConfig> {
-        self.destination.home_assistant()
+    pub fn kind_title(&self) -> &str {
+        self.kind.schema["title"].as_str().unwrap_or_default()
     }
 
-    /// The name of the stream, if the target has a `stream:` URI.
+    /// Whether messages enter the output's queue. Otherwise it publishes current values.
     #[must_use]
-    pub fn stream_name(&self) -> Option<&str> {
-        self.destination.stream_name()
+    pub fn takes_messages(&self) -> bool {
+        self.kind.own_format().is_none()
+    }
+
+    /// The error for a field that selects messages, if the output takes none.
+    #[must_use]
+    pub fn selection_refusal(&self) -> Option<String> {
+        let format = self.kind.own_format()?;
+        Some(format!(
+            "is not for the format {format}, which publishes current values; choose its devices with 'devices'"
+        ))
+    }
+
+    /// See [`Destination::used_item`].
+    #[must_use]
+    pub fn used_item(&self) -> Option<UsedItem<'_>> {
+        self.destination.used_item()
+    }
+
+    /// See [`Destination::named_devices`].
+    #[must_use]
+    pub fn named_devices(&self) -> Vec<&str> {
+        self.destination.named_devices()
+    }
+
+    /// The destination, if it has the type `D`. This lets a feature find its own outputs.
+    #[must_use]
+    pub fn destination_as<D: Destination>(&self) -> Option<&D> {
+        (&*self.destination as &dyn Any).downcast_ref()
     }
 
     /// Parses the JSON object `push` of an output. Only `uri` is required.
     ///
     /// # Errors
     /// The error names the invalid field.
-    pub fn parse(object: &str, limits: &JsonLimits) -> Result<Self, InvalidInput> {
-        let target = Self::parse_stored(object, limits)?;
+    pub fn parse(kinds: &OutputKinds, object: &str, limits: &JsonLimits) -> Result<Self, InvalidInput> {
+        let target = Self::parse_stored(kinds, object, limits)?;
         target_secrets::reject_redacted(&target.stored, &target.kind.schema)?;
         Ok(target)
     }
@@ -126,13 +144,13 @@ impl OutputTarget {
     ///
     /// # Errors
     /// The error names the invalid field.
-    pub fn parse_update(&self, object: &str, limits: &JsonLimits) -> Result<Self, InvalidInput> {
-        let kind = OutputKind::select(&JsonFields::from_validated(object, limits)?.without(&[IGNORED_FIELD]))?;
-        if kind.has_formats() != self.kind.has_formats() {
-            return Err(InvalidInput::new(
-                "format",
-                "cannot be changed to or from homeassistant; create another output",
-            ));
+    pub fn parse_update(&self, kinds: &OutputKinds, object: &str, limits: &JsonLimits) -> Result<Self, InvalidInput> {
+        let kind = kinds.select(&JsonFields::from_validated(object, limits)?)?;
+        if kind.selector != self.kind.selector
+            && let Some(format) = kind.own_format().or(self.kind.own_format())
+        {
+            let reason = format!("cannot be changed to or from {format}; create another output");
+            return Err(InvalidInput::new("format", reason));
         }
         let mut update = to_value(object)?;
         let keeps_token = update["token"] == MASK;
@@ -142,21 +160,20 @@ impl OutputTarget {
             return Err(InvalidInput::new("token", "cannot be kept when the uri changes; give it again"));
         }
         series_fields::inherit(&mut update, &self.stored);
-        let target = Self::parse_stored(&update.to_string(), limits)?;
+        let target = Self::parse_stored(kinds, &update.to_string(), limits)?;
         let has_same_endpoint = target.endpoint() == self.endpoint();
         target_secrets::check_same_peer(restored_field.as_deref(), has_same_endpoint, &update, &self.stored)?;
         Ok(target)
     }
 
-    pub(super) fn parse_stored(object: &str, limits: &JsonLimits) -> Result<Self, InvalidInput> {
+    pub(super) fn parse_stored(kinds: &OutputKinds, object: &str, limits: &JsonLimits) -> Result<Self, InvalidInput> {
         let fields = JsonFields::from_validated(object, limits)?;
         let mut stored = to_value(object)?;
-        if stored.as_object_mut().and_then(|fields| fields.remove(IGNORED_FIELD)).is_some() {
-            return Self::parse_stored(&stored.to_string(), limits);
-        }
-        let kind = OutputKind::select(&fields)?;
-        let format =
-            if kind.has_formats() { formats::parse(object, &fields, kind.is_http)? } else { formats::unused() };
+        let kind = kinds.select(&fields)?.clone();
+        let format = match kind.own_format() {
+            None => formats::parse(object, &fields, kind.is_http(), &kinds.format_names())?,
+            Some(_) => formats::unused(),
+        };
         let destination = (kind.parse)(object, &format)?;
         let headers = parse_headers(&destination.shared().headers)?;
         let template = destination.template()?;
@@ -200,7 +217,7 @@ mod tests {
     use super::*;
 
     fn parse(object: &str) -> Result<OutputTarget, String> {
-        OutputTarget::parse(object, &JsonLimits::default()).map_err(|error| error.to_string())
+        OutputTarget::parse(&OutputKinds::new([]), object, &JsonLimits::default()).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -231,7 +248,7 @@ mod tests {
         let stored = parse(&target("a.example", "db=one&p=s3cret").to_string()).unwrap();
         assert_eq!(stored.to_redacted_json(), target("a.example", "db=one&p=***"));
         let update = |target: Value| {
-            let updated = stored.parse_update(&target.to_string(), &JsonLimits::default());
+            let updated = stored.parse_update(&OutputKinds::new([]), &target.to_string(), &JsonLimits::default());
             updated.map(|updated| updated.stored).map_err(|error| error.to_string())
         };
         assert_eq!(update(target("a.example", "p=***&db=two")), Ok(target("a.example", "p=s3cret&db=two")));
@@ -249,21 +266,11 @@ mod tests {
             (r#""format":"influx","lookupTags":null"#, [Some(false), None]),
             (r#""format":"values","shownUnits":false"#, [None, None]),
         ] {
-            let updated = stored.parse_update(&target(fields), &JsonLimits::default()).unwrap().stored;
+            let updated =
+                stored.parse_update(&OutputKinds::new([]), &target(fields), &JsonLimits::default()).unwrap().stored;
             let found = series_fields::SERIES_FIELDS.map(|name| updated.get(name).map(|value| *value == true));
             assert_eq!(found, expected, "{fields}");
         }
-    }
-
-    #[test]
-    fn kafka_target_round_trips_through_its_stored_form() {
-        for stored in [
-            r#"{"headers":{"X-Site":"a"},"uri":"kafka:readings"}"#,
-            r#"{"headers":{},"retained":true,"uri":"kafka:stream.weather.edge"}"#,
-        ] {
-            assert_eq!(parse(stored).unwrap().to_stored_json(), stored);
-        }
-        assert_eq!(parse(r#"{"uri":"kafka:readings"}"#).unwrap().endpoint().to_string(), "kafka:readings");
     }
 
     #[test]
@@ -284,11 +291,6 @@ mod tests {
             (r#"{"uri":"https://a.example","user":"a","password":"***"}"#, "password"),
             (r#"{"uri":"https://a.example","qos":1}"#, "qos"),
             (r#"{"uri":"https://a.example","mqttVersion":"mqtt5.0"}"#, "mqttVersion"),
-            (r#"{"uri":"kafka:"}"#, "uri"),
-            (r#"{"uri":"kafka:readings","retained":true}"#, "retained"),
-            (r#"{"uri":"kafka:stream.weather.edge","retained":1}"#, "retained"),
-            (r#"{"uri":"kafka:stream.weather.edge","qos":1}"#, "qos"),
-            (r#"{"uri":"kafka:readings","mqttVersion":"mqtt5.0"}"#, "mqttVersion"),
             (r#"{"uri":"mqtt://a.example"}"#, "uri"),
             (r#"{"uri":"mqtt://a.example/t","qos":3}"#, "qos"),
             (r#"{"uri":"mqtt://a.example/t","qos":"1"}"#, "qos"),

@@ -10,7 +10,7 @@ use tidegate_base::json::JsonLimits;
 use tidegate_client::connector::ClientConnector;
 use tidegate_client::target_secrets::sent_secrets;
 
-use super::kinds;
+use super::kinds::OutputKinds;
 use super::target_options::OutputTarget;
 
 const SECRET: &str = "s3cret!";
@@ -18,7 +18,7 @@ const SECRET: &str = "s3cret!";
 /// Returns the error for a target that is readable but invalid, which the API answers with 422.
 #[track_caller]
 fn parse_error(target: &Value) -> String {
-    let error = OutputTarget::parse(&target.to_string(), &JsonLimits::default()).unwrap_err();
+    let error = OutputTarget::parse(&OutputKinds::new([]), &target.to_string(), &JsonLimits::default()).unwrap_err();
     assert!(!error.is_unreadable, "{target}: {error}");
     error.to_string()
 }
@@ -48,7 +48,6 @@ fn invalid_options_are_named_without_their_secrets() {
     const PEM: &str = "-----BEGIN CERTIFICATE-----";
     let (http, https) = ("http://a.example/in", "https://a.example/in");
     let (mqtt, mqtts) = ("mqtt://a.example/t", "mqtts://a.example/t");
-    let stream = "stream:weather/t";
     let uplink = |without: &str| {
         let mut target = json!({"format": "cumulocity", "gatewayId": "box1", "user": "t1/box", "password": SECRET});
         target.as_object_mut().unwrap().remove(without);
@@ -58,8 +57,8 @@ fn invalid_options_are_named_without_their_secrets() {
     for (uri, mut target, start) in [
         (http, json!({"format": "xml"}), "format"),
         (http, json!({"formats": "raw"}), "formats: is not a known field"),
+        (http, json!({"deadLetters": true}), "deadLetters: is not a known field"),
         (mqtt, json!({"format": "influx"}), "format"),
-        (stream, json!({"format": "influx"}), "format"),
         (mqtt, uplink(""), "format"),
         (http, uplink("gatewayId"), "gatewayId: is required"),
         (http, uplink("user"), "user: is required"),
@@ -95,13 +94,10 @@ fn invalid_options_are_named_without_their_secrets() {
         (mqtts, json!({"tls": {"certificate": PEM, "key": SECRET}}), "tls.key"),
         (http, proxy("socks5://a.example:1"), "proxy.url"),
         (http, proxy(&format!("http://box:{SECRET}@a.example:1")), "proxy.url"),
-        (stream, json!({"user": "box"}), "user: is for endpoints with https://, http://, mqtt:// or mqtts://"),
-        (stream, json!({"qos": 2}), "qos: must be 0 or 1 for a stream"),
         (mqtt, json!({"gatewayId": "box1"}), "gatewayId: is for the format cumulocity only"),
         (mqtt, json!({"password": "ä".repeat(32_768)}), "password: must have at most 65535 bytes"),
         (mqtt, json!({"clientId": "box", "sasKey": [SECRET]}), "sasKey: must be a string"),
         (http, json!({"format": "influx", "batch": {"encoding": "lines"}}), "batch.encoding: is determined"),
-        (stream, proxy("http://a.example:1"), "proxy"),
         ("http://a.example/in?precision=h", json!({"format": "influx"}), "uri: has an unsupported `precision`"),
     ] {
         target["uri"] = uri.into();
@@ -118,8 +114,6 @@ fn unknown_placeholders_in_the_uri_are_refused() {
         ("http://a.example/in?a={serial}", "unknown placeholder {serial}"),
         ("mqtt://a.example/t/{serial}", "unknown placeholder {serial}"),
         ("mqtt://a.example/t/{api}{Device}", "unknown placeholder {Device}"),
-        ("stream:weather/t/{serial}", "can have the placeholders"),
-        ("stream:weather/t/{api}{Device}", "can have the placeholders"),
     ] {
         let error = parse_error(&json!({"uri": uri}));
         assert!(error.starts_with("uri: ") && error.contains(reason), "{uri}: {error}");
@@ -152,7 +146,9 @@ fn invalid_templates_and_tokens_are_explained() {
 #[test]
 fn forbidden_endpoints_name_the_setting() {
     let check = |settings: config::OutgoingConfig, uri: &str| {
-        let target = OutputTarget::parse(&format!(r#"{{"uri":"{uri}"}}"#), &JsonLimits::default()).unwrap();
+        let target =
+            OutputTarget::parse(&OutputKinds::new([]), &format!(r#"{{"uri":"{uri}"}}"#), &JsonLimits::default())
+                .unwrap();
         ClientConnector::new(&settings).unwrap().check(&target.endpoint()).err().map(|error| error.to_string())
     };
     let networks = |list: &str| config::OutgoingConfig {
@@ -199,6 +195,6 @@ fn secrets_of_all_fields_are_removed() {
         "uri": "http://h/write?db=site&p=in%20query", "proxy": {"user": "u", "password": "of proxy"},
         "headers": {"authorization": format!("Basic {}", STANDARD.encode("ann:in header")), "x-key": "Key token"},
     });
-    let filter = sent_secrets(&target, &kinds::schemas()[0]);
+    let filter = sent_secrets(&target, &OutputKinds::new([]).schemas()[0]);
     assert_eq!(filter.redact("site, in query, of proxy, in header, token"), "site, ***, ***, ***, ***");
 }

@@ -36,7 +36,7 @@ pub(super) const TEST_API: &str = "test";
 /// A message to push, independent of the protocol.
 #[derive(Clone, Debug, Default)]
 pub struct OutgoingMessage {
-    /// Metadata, sent as HTTP or Kafka headers, or inside the MQTT payload.
+    /// Metadata, sent as headers, or inside the MQTT payload.
     pub headers: Vec<(Cow<'static, str>, String)>,
     /// The media type of the body.
     pub media_type: Cow<'static, str>,
@@ -44,9 +44,9 @@ pub struct OutgoingMessage {
     pub body: Bytes,
     /// The topic, or the URL's path and query, if the target has placeholders.
     pub destination: Option<String>,
-    /// Whether the payload for a broker or a stream is the body alone, without the metadata around it.
+    /// Whether the payload for a protocol without headers is the body alone, without the metadata around it.
     pub is_raw: bool,
-    /// The key of a Kafka record, if it is not the id of the source.
+    /// The key of the message, for a destination that has keys, if it is not the id of the source.
     pub key: Option<String>,
     /// Whether it is a dead letter that a later message of its device may have overtaken.
     pub is_overtaken: bool,
@@ -56,7 +56,7 @@ pub struct OutgoingMessage {
 
 impl OutgoingMessage {
     /// `Content-Type`, the message's headers and then `extra_headers`, which are the consumer's own.
-    pub(super) fn metadata<'a>(
+    pub fn metadata<'a>(
         &'a self,
         extra_headers: impl Iterator<Item = (&'a str, &'a str)>,
     ) -> impl Iterator<Item = (&'a str, &'a str)> {
@@ -95,7 +95,7 @@ impl OutgoingMessage {
     }
 
     /// Whether the message may replace a retained value, because no later one has gone ahead.
-    pub(super) fn may_be_retained(&self) -> bool {
+    pub fn may_be_retained(&self) -> bool {
         !self.is_late() && !self.is_overtaken
     }
 
@@ -121,7 +121,7 @@ impl<'a> NotificationPath<'a> {
 }
 
 /// A consumer's own headers as text.
-pub(super) fn text_headers(headers: &[(Box<str>, HeaderValue)]) -> impl Iterator<Item = (&str, &str)> {
+pub fn text_headers(headers: &[(Box<str>, HeaderValue)]) -> impl Iterator<Item = (&str, &str)> {
     headers.iter().filter_map(|(name, value)| Some((&**name, value.to_str().ok()?)))
 }
 

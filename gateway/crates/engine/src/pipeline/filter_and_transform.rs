@@ -5,13 +5,13 @@ use std::ptr;
 use std::sync::Arc;
 
 use tidegate_base::message::Message;
-use tidegate_base::telemetry::messages_dropped;
 use tidegate_plugin::{NewBody, PluginFault, World};
 
 use super::evaluation::{Evaluation, hold_followers, plugin_index};
 use super::plugin_calls::PluginCalls;
 use super::{PipelineState, RouteOutcome, RoutedMessage};
 use crate::losses::LossReason;
+use crate::metrics;
 use crate::subscription_extension::OnFault;
 
 impl PipelineState {
@@ -142,7 +142,7 @@ impl PipelineState {
             OnFault::Hold => RouteOutcome::Held,
             OnFault::Drop => {
                 let consumers = self.topics.get(&routed.route.topic).map_or(0, |topic| topic.active_consumer_count());
-                messages_dropped("plugin_fault").increment(consumers as u64);
+                metrics::MESSAGES_DROPPED.of("plugin_fault").increment(consumers as u64);
                 if consumers > 0 {
                     self.topics.record_queue_loss(&routed.route.topic, LossReason::PluginFault, 1);
                 }

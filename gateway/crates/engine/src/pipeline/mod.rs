@@ -51,7 +51,6 @@ use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::{Message, Tenant};
 use tidegate_base::notification_frame::{encode_late_message, encode_typed_message};
 use tidegate_base::process::supervisor::supervised;
-use tidegate_base::telemetry::requests_refused;
 use tidegate_plugin::{PluginFault, Plugins};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -61,6 +60,7 @@ use tokio_util::task::TaskTracker;
 use super::backlog::{BodyCache, Demand, MissedTopics, TopicRegistry};
 use super::routing_table::{RoutingTable, SubscriptionRoute};
 use super::writer::{Change, CommitReply, WriteError, Writer};
+use crate::metrics;
 use crate::state_limits::StateLimits;
 use crate::subscription_state::StatePool;
 
@@ -147,7 +147,7 @@ impl PendingReplies {
 /// Waits for a request's reply, and counts a failure in the metrics.
 async fn await_reply(outcome: oneshot::Receiver<Result<(), WriteError>>) -> Result<(), WriteError> {
     let outcome = outcome.await.unwrap_or(Err(WriteError::Stopping));
-    outcome.inspect_err(|error| requests_refused(error.reason()).increment(1))
+    outcome.inspect_err(|error| metrics::REQUESTS_REFUSED.of(error.reason()).increment(1))
 }
 
 /// A tenant's queued requests, releases and changes to subscriptions.

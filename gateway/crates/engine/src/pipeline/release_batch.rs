@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use tidegate_base::notification_frame::encode_message;
 use tidegate_base::process::fault_points;
-use tidegate_base::telemetry::{CORRUPT_REASON, messages_dropped};
 use tidegate_store::{Statement, StoreError};
 
 use super::active_queues::{ActiveQueues, SelectedMessage};
@@ -15,6 +14,7 @@ use super::{DISCARDED_REASON, MAX_BATCH_BYTES, PipelineState, ReleaseSummary, Ro
 use crate::backlog::{HeldMetadata, HeldQueueKey, HeldRelease, SetAside, Topic};
 use crate::delivery::decode_held;
 use crate::losses::LossReason;
+use crate::metrics;
 use crate::subscription_state::StateTransaction;
 use crate::writer::WriteError;
 
@@ -101,7 +101,9 @@ impl PipelineState {
             self.writer.release_with(topic.clone(), releases, statements, states).await?;
             let discarded: u64 = summaries.values().map(|summary| summary.discarded).sum();
             if discarded > 0 {
-                messages_dropped(DISCARDED_REASON).increment(discarded * topic.active_consumer_count() as u64);
+                metrics::MESSAGES_DROPPED
+                    .of(DISCARDED_REASON)
+                    .increment(discarded * topic.active_consumer_count() as u64);
             }
             fault_points::point("release-committed");
         }
@@ -170,12 +172,12 @@ impl PipelineState {
             let decoded = held.as_ref().and_then(|held| decode_held(tenant, &stored, held));
             let Some((metadata, (message, kind))) = held.zip(decoded) else {
                 tracing::error!(%tenant, topic = %topic.key().name, id, "dropping a corrupt held message; check the disk");
-                messages_dropped(CORRUPT_REASON).increment(consumers);
+                metrics::MESSAGES_DROPPED.of(metrics::CORRUPT_REASON).increment(consumers);
                 self.topics.record_queue_loss(topic.key(), LossReason::Unreadable, 1);
                 continue;
             };
             let Some(route) = self.routes.get(tenant, metadata.subscription) else {
-                messages_dropped("subscription_deleted").increment(consumers);
+                metrics::MESSAGES_DROPPED.of("subscription_deleted").increment(consumers);
                 if metadata.only_waits() && consumers > 0 {
                     self.topics.record_queue_loss(topic.key(), LossReason::SubscriptionDeleted, 1);
                 }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tidegate_base::message::Message;
 use tidegate_base::notification_frame::{MAX_DELIVERY_HEADER_BYTES, encode_message};
-use tidegate_base::telemetry::messages_dropped;
 
 use super::evaluation::{Evaluation, NewlyHeld};
 use super::remembered_results::RememberedResults;
@@ -16,6 +15,7 @@ use super::{PipelineState, QueuedRequest, RouteOutcome, RoutedMessage};
 use crate::backlog::{MissedTopics, TopicKey, TopicMessage};
 use crate::consumer;
 use crate::losses::LossReason;
+use crate::metrics;
 use crate::writer::{Change, CommitReply, WriteError};
 
 impl PipelineState {
@@ -98,7 +98,7 @@ impl PipelineState {
     }
 
     fn drop_too_large(&self, routed: &RoutedMessage) {
-        messages_dropped("too_large").increment(1);
+        metrics::MESSAGES_DROPPED.of("too_large").increment(1);
         self.topics.record_queue_loss(&routed.route.topic, LossReason::TooLarge, 1);
     }
 

@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tidegate_base::telemetry::messages_dropped;
 use tokio::sync::oneshot;
 
 use super::background::{Background, StepOutcome};
@@ -16,6 +15,7 @@ use super::memory_queue::{MemoryQueue, WaitingMessage};
 use super::{MAX_BATCH_BYTES, PipelineState, QueuedRequest, RouteOutcome, RoutedMessage};
 use crate::backlog::TopicKey;
 use crate::losses::LossReason;
+use crate::metrics;
 use crate::writer::{CommitReply, WriteError};
 
 /// Limit on the waiting messages of a topic without consumers.
@@ -86,7 +86,7 @@ impl PipelineState {
         let queue = &mut background.add_topic(&key).in_memory;
         let lost = queue.push(message, max_bytes);
         if let Some(topic) = topic.filter(|_| lost > 0) {
-            messages_dropped("lag").increment(lost * topic.active_consumer_count() as u64);
+            metrics::MESSAGES_DROPPED.of("lag").increment(lost * topic.active_consumer_count() as u64);
             self.topics.record_queue_loss(&key, LossReason::Lag, lost);
         }
     }

@@ -319,7 +319,7 @@ impl PluginRegistry {
             return Err(RegistryError::NeedsOperator);
         }
         if let Some(requested) = upload.world.filter(|requested| *requested != world) {
-            let text = format!("is '{}', but the component is for the world '{}'", requested.name(), world.name());
+            let text = format!("is '{}', but the component is of the kind '{}'", requested.name(), world.name());
             return Err(InvalidInput::new("world", text).into());
         }
         let other = self.versions_of(tenant, &upload.name).await?.into_iter().find(|other| other.world != world);

@@ -8,10 +8,10 @@ use tidegate_base::json::InvalidInput;
 use tidegate_base::text::file_kind::{ExpectedFile, FileKind};
 use tidegate_plugin::{PluginSource, ScriptModule, World};
 
-/// Minified code can contain a zero byte, and plain statements can look like TOML or CSV.
+/// Minified code can contain a zero byte.
 const SCRIPT_FILE: ExpectedFile = ExpectedFile {
     name: "JavaScript",
-    accepts: &[FileKind::Script, FileKind::Empty, FileKind::Binary, FileKind::Toml, FileKind::Csv],
+    accepts: &[FileKind::Script, FileKind::Empty, FileKind::Binary],
     advice: "choose another file",
 };
 

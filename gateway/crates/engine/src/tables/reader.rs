@@ -14,19 +14,30 @@ use tidegate_csv::{LegacyNumbers, PlainColumns, PlainRows, PlainValue, is_row_of
 use super::options::TableOptions;
 use super::table::{LookupTable, TableBuilder, TableFormat, quote, too_large};
 
-const TABLE_FILE: ExpectedFile = ExpectedFile {
-    name: "CSV or JSON",
-    accepts: &[FileKind::Csv, FileKind::Json, FileKind::Empty],
-    ..ExpectedFile::CSV
-};
+const TABLE_FILE: ExpectedFile =
+    ExpectedFile { name: "CSV or JSON", accepts: &[FileKind::Json, FileKind::Empty], ..ExpectedFile::CSV };
 const JSON_LINES_ADVICE: &str = "; the file is JSON Lines, so put its objects into an array, as `jq -s . FILE` does";
 
 /// Reads a file, whose first character decides between JSON and CSV. An error in a row starts with its line.
 pub(super) fn read_table(file: &[u8], options: &TableOptions, max_bytes: usize) -> Result<LookupTable, String> {
-    if !options.is_legacy {
-        check_kind(file, options.encoding, &TABLE_FILE).map_err(|error| error.to_string())?;
+    if options.is_legacy {
+        return read_stored_table(file, options, max_bytes);
     }
-    read_stored_table(file, options, max_bytes)
+    check_kind(file, options.encoding, &TABLE_FILE).map_err(|error| error.to_string())?;
+    let table = read_stored_table(file, options, max_bytes)?;
+    // Any text is valid CSV with one column, so the parser does not fail on YAML.
+    if let [name] = table.columns()
+        && table.format() == TableFormat::Csv
+        && options.key.is_none()
+        && (name == "---" || name.ends_with(':') || name.contains(": "))
+    {
+        let name = quote(name);
+        return Err(format!(
+            "{name} does not look like a CSV header; convert the file to CSV or JSON, or confirm this header with --key \
+             {name} (in a site file, key)"
+        ));
+    }
+    Ok(table)
 }
 
 /// Like [`read_table`], but does not check the kind of file. What an earlier version has accepted stays readable.

@@ -267,7 +267,7 @@ fn errors_name_their_line() {
 #[test]
 fn yaml_is_refused_unless_it_is_already_stored() {
     let yaml = "rooms:\n- hall\n";
-    assert_refused(yaml, None, "the file is YAML");
+    assert_refused(yaml, None, "'rooms:' does not look like a CSV header");
     let stored = read_stored_table(yaml.as_bytes(), &keyed(None), MIB).unwrap();
     assert_eq!(row(&stored, "- hall"), json!({"rooms:": "- hall"}));
 }

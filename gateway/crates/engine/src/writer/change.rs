@@ -82,12 +82,12 @@ pub struct LateRows {
 /// Why a write failed. Nothing was written, unless the variant says otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
-    /// A topic's backlog is full. The objects were stored, but no message was appended.
+    /// A queue's backlog is full. The objects were stored, but no message was appended.
     #[error(transparent)]
     Rejected(#[from] QuotaExceeded),
     /// A frame would exceed `limits.frame_bytes`.
     #[error(
-        "the message for topic '{topic}' would have {bytes} bytes, at most {limit} are allowed (limits.frame_bytes)"
+        "the message for queue '{topic}' would have {bytes} bytes, at most {limit} are allowed (limits.frame_bytes)"
     )]
     FrameTooLarge {
         /// Name of the topic.
@@ -100,7 +100,7 @@ pub enum WriteError {
     /// The request's messages, for all topics together, would exceed `limits.fan_out_messages` or
     /// `limits.fan_out_bytes`.
     #[error(
-        "the request would append more than {messages} messages or {bytes} bytes to all topics together; send less \
+        "the request would append more than {messages} messages or {bytes} bytes to all queues together; send less \
          at a time"
     )]
     FanOut {
@@ -160,13 +160,13 @@ pub enum AttachError {
     Busy(#[from] JoinError),
     /// A new topic would exceed `limits.topics_per_tenant`. The field is that limit.
     #[error(
-        "the tenant has {0} topics with consumers, which is the maximum (limits.topics_per_tenant); raise the \
-         limit, or unsubscribe the consumers of a topic that is no longer needed"
+        "the tenant has {0} queues with consumers, which is the maximum (limits.topics_per_tenant); raise the \
+         limit, or unsubscribe the consumers of a queue that is no longer needed"
     )]
     TooManyTopics(usize),
     /// A new consumer would exceed `limits.consumers_per_topic`. The field is that limit.
     #[error(
-        "the topic has {0} consumers, which is the maximum (limits.consumers_per_topic); raise the limit, or \
+        "the queue has {0} consumers, which is the maximum (limits.consumers_per_topic); raise the limit, or \
          unsubscribe one that is no longer needed"
     )]
     TooManyConsumers(usize),

@@ -278,7 +278,7 @@ async fn consumers_and_topics_are_bounded() {
     let rejection = |result: Result<ConsumerConnection, AttachError>| result.err().map(|error| error.to_string());
     assert_eq!(
         rejection(fixture.attach(&key("one"), "d").await).unwrap().split(',').next(),
-        Some("the topic has 3 consumers")
+        Some("the queue has 3 consumers")
     );
     assert_eq!(rejection(fixture.attach(&key("one"), "a").await).unwrap(), "the consumer is already connected");
     for topic in ["two", "three"] {
@@ -286,7 +286,7 @@ async fn consumers_and_topics_are_bounded() {
     }
     assert_eq!(
         rejection(fixture.attach(&key("four"), "a").await).unwrap().split(',').next(),
-        Some("the tenant has 3 topics with consumers")
+        Some("the tenant has 3 queues with consumers")
     );
     // Removing the last consumer removes the topic.
     assert!(fixture.writer.unsubscribe(key("two"), "a").await.unwrap());

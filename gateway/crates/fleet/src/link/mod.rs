@@ -25,6 +25,6 @@ mod centre;
 mod site;
 mod wire;
 
-pub use self::centre::{Centre, handle_request};
-pub use self::site::{DownloadError, LinkHandle, SiteLinks};
-pub use self::wire::PATH;
+pub(crate) use self::centre::{Centre, handle_request};
+pub(crate) use self::site::{DownloadError, LinkHandle, SiteLinks};
+pub(crate) use self::wire::PATH;

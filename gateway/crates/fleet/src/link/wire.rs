@@ -13,7 +13,7 @@ use tidegate_input::command::link::{SiteOffer, SiteResult, SiteSettable};
 use crate::report::SiteHealth;
 
 /// Where sites send their requests.
-pub const PATH: &str = "/tidegate/v1/link";
+pub(crate) const PATH: &str = "/tidegate/v1/link";
 pub(super) const STAMP_HEADER: &str = "tidegate-link";
 /// The default `consumer.window`, and the largest `batch.maxMessages`.
 pub(super) const MAX_ITEMS: usize = 1000;

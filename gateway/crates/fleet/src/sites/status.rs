@@ -1,15 +1,16 @@
 //! A site as the API, the status and the metrics show it.
 
-use metrics::gauge;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::problems::Condition;
+use tidegate_base::telemetry::{Gauge, Metric};
 use tidegate_base::time::timestamps;
 
 use super::presence::SiteState;
 use super::quota::limits::SiteLimits;
 use super::registry::Sites;
 use super::site::Site;
+use crate::metrics;
 use crate::report::SiteHealth;
 use crate::rollouts::SiteRevision;
 
@@ -108,16 +109,16 @@ impl Sites {
     /// Sets the gauges of the sites that are not revoked.
     pub fn observe_metrics(&self) {
         for site in self.statuses().into_iter().filter(|site| site.state != SiteState::Revoked) {
-            let set = |name: &'static str, value: f64| gauge!(name, "site" => site.name.clone()).set(value);
-            set("tidegate_site_connected", f64::from(site.state == SiteState::Connected));
-            set("tidegate_site_refused", f64::from(site.refusal.is_some()));
-            set("tidegate_site_stored_bytes", site.stored_bytes as f64);
-            set("tidegate_site_limit_bytes", site.max_bytes as f64);
+            let set = |metric: &Metric<Gauge>, value: f64| metric.of(&site.name).set(value);
+            set(&metrics::SITE_CONNECTED, f64::from(site.state == SiteState::Connected));
+            set(&metrics::SITE_REFUSED, f64::from(site.refusal.is_some()));
+            set(&metrics::SITE_STORED_BYTES, site.stored_bytes as f64);
+            set(&metrics::SITE_LIMIT_BYTES, site.max_bytes as f64);
             let Some(report) = &site.report else { continue };
-            set("tidegate_site_problems", f64::from(report.problem_count));
-            set("tidegate_site_backlog_messages", report.backlog_messages as f64);
+            set(&metrics::SITE_PROBLEMS, f64::from(report.problem_count));
+            set(&metrics::SITE_BACKLOG_MESSAGES, report.backlog_messages as f64);
             if let Some(percent) = report.disk_percent {
-                set("tidegate_site_disk_ratio", f64::from(percent) / 100.0);
+                set(&metrics::SITE_DISK_RATIO, f64::from(percent) / 100.0);
             }
         }
     }

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidegate_base::config::InfluxConfig;
 use tidegate_base::message::Tenant;
 use tidegate_influxql::{FieldKey, SeriesKey};
 use tidegate_server::access::DEFAULT_TENANT;
 
 use super::model::{Catalog, MeasurementSchema, TIME_KEY, Tags};
 use crate::line_protocol::Line;
+use crate::settings::InfluxConfig;
 
 /// One less than the gateway's limit on names, because a reserved name gets an underscore.
 const MAX_NAME_CHARS: usize = 255;

@@ -20,6 +20,7 @@ use super::model::Catalog;
 use super::storage;
 use crate::access::{WRITE_ROLES, may_create_series};
 use crate::line_protocol::Line;
+use crate::settings::InfluxConfig;
 
 const MAX_DATABASES_PER_TENANT: usize = 200;
 
@@ -64,7 +65,7 @@ impl Catalogs {
         let _lock = self.locks.lock(tenant.clone()).await;
         let mut catalog = self.get_locked(tenant).await?;
         let current = catalog.policy_names(name);
-        let has_points = *name == self.app.config.influx.own_database
+        let has_points = *name == self.app.config.section::<InfluxConfig>().own_database
             || catalog.databases.get(name).is_some_and(|measurements| !measurements.is_empty());
         let changed = change.apply(current.as_ref(), has_points).map_err(ApiError::unprocessable)?;
         let Some(names) = changed else { return Ok(()) };
@@ -115,8 +116,11 @@ impl Catalogs {
     ) -> Result<Vec<Result<u64, String>>, ApiError> {
         let tenant = &caller.principal.tenant;
         let before = self.get_locked(tenant).await?;
-        let mut additions =
-            Additions::new(&before, database, CatalogLimits::of_tenant(&self.app.config.influx, tenant));
+        let mut additions = Additions::new(
+            &before,
+            database,
+            CatalogLimits::of_tenant(self.app.config.section::<InfluxConfig>(), tenant),
+        );
         let outcomes: Vec<_> = lines.iter().map(|line| additions.add(line, || check_new_device(line))).collect();
         let mut after = before.clone();
         if !additions.series.is_empty() || !additions.fields.is_empty() {

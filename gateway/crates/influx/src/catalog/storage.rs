@@ -20,6 +20,7 @@ use super::additions::Additions;
 use super::model::Catalog;
 use crate::access::SeriesCreator;
 use crate::line_protocol::series_key;
+use crate::settings::InfluxConfig;
 
 /// Leaves space within the limit on external ids for a hash and a number.
 const MAX_ADDRESS_CHARS: usize = 220;
@@ -30,7 +31,7 @@ const FIELD_TYPES: [FieldType; 5] =
 pub(super) async fn load(app: &App, tenant: &Tenant) -> sqlx::Result<Catalog> {
     let mut catalog = Catalog::default();
     let mut snapshot = app.store.begin().await?;
-    catalog.set_database(&app.config.influx.own_database, PolicyNames::default());
+    catalog.set_database(&app.config.section::<InfluxConfig>().own_database, PolicyNames::default());
     let sql = "SELECT name, policy_names FROM influx_database WHERE tenant = ?";
     let query = sqlx::query_as::<_, (String, String)>(sql).bind(tenant.as_str());
     for (database, names) in query.fetch_all(&mut *snapshot).await? {

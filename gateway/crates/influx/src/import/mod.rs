@@ -4,6 +4,7 @@
 //! repeated at any time, and no rule or output sees it.
 
 pub mod document;
+pub mod handlers;
 mod merging;
 mod points;
 mod storing;

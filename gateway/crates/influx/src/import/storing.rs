@@ -24,6 +24,7 @@ use crate::catalog::{CatalogLimits, check_name};
 use crate::error::excerpt;
 use crate::line_protocol::{Field, Line};
 use crate::point::{self, POINT_TYPE};
+use crate::settings::InfluxConfig;
 use crate::state::InfluxApp;
 use crate::write::Mapping;
 
@@ -45,7 +46,7 @@ pub async fn stored_types(app: &InfluxApp, tenant: &Tenant, database: &str) -> R
 
 /// How many series a tenant can have.
 pub fn max_series(app: &InfluxApp, tenant: &Tenant) -> usize {
-    CatalogLimits::of_tenant(&app.core.config.influx, tenant).series
+    CatalogLimits::of_tenant(app.core.config.section::<InfluxConfig>(), tenant).series
 }
 
 /// Stores a [`PointImport`]. After an error, a part of it may be stored. The future must run to completion.

@@ -26,6 +26,7 @@ use super::storage::UserStorage;
 use crate::access::WRITE_ROLES;
 use crate::error::InfluxError;
 use crate::point::NS_PER_MS;
+use crate::settings::InfluxConfig;
 use crate::state::InfluxApp;
 
 /// Each running query can take a core and `influx.query_bytes`.
@@ -101,7 +102,7 @@ async fn admit(app: &InfluxApp, user: &Principal, request: &QueryRequest) -> Res
     }
     // Dashboards send the queries of all their panels at once, so those beyond the limit wait.
     let _waiting = app.queries.waiting.add(user, request.bytes())?;
-    let max_wait = Duration::from_secs(app.core.config.influx.query_seconds);
+    let max_wait = Duration::from_secs(app.core.config.section::<InfluxConfig>().query_seconds);
     queue.acquire_within(user, &QUERY_LIMITS, max_wait).await
 }
 
@@ -114,7 +115,7 @@ fn run(
     parts: &mpsc::Sender<ResponsePart>,
 ) -> Result<(), InfluxError> {
     let QueryRequest { text, params, mut options } = request;
-    let config = &app.core.config.influx;
+    let config = app.core.config.section::<InfluxConfig>();
     let started = Instant::now();
     let check = || {
         if parts.is_closed() || app.core.stopping.is_cancelled() {

@@ -13,6 +13,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc::{Receiver, Sender};
 
 use crate::error::InfluxError;
+use crate::settings::InfluxConfig;
 
 /// A shorter response is sent whole, which keeps the connection open for the next panel.
 const PART_BYTES: usize = 256 << 10;
@@ -44,7 +45,8 @@ impl<'a> ResponseSender<'a> {
     }
 
     fn send(&mut self, to_part: fn(Vec<u8>) -> ResponsePart) -> io::Result<()> {
-        let timeout = Duration::from_secs(self.app.config.influx.query_seconds.min(MAX_PART_SECONDS));
+        let timeout =
+            Duration::from_secs(self.app.config.section::<InfluxConfig>().query_seconds.min(MAX_PART_SECONDS));
         let sending = self.parts.send_timeout(to_part(std::mem::take(&mut self.buffer)), timeout);
         match Handle::current().block_on(self.app.stopping.run_until_cancelled(sending)) {
             Some(Ok(())) => Ok(()),

@@ -23,6 +23,7 @@ use super::reader::QueryReader;
 use super::scan::source::{self, PointSource};
 use super::scan::units::{DeviceUnits, OmittedFields, UnitsByDevice};
 use crate::catalog::Catalog;
+use crate::settings::InfluxConfig;
 use crate::state::InfluxApp;
 
 /// For how many series the current values are read together.
@@ -66,7 +67,7 @@ impl<'a> UserStorage<'a> {
 
     /// Whether a measurement can have own values. Fails if the user may not read them.
     fn includes_own(&self, database: &str, measurement: &str) -> Result<bool, QueryError> {
-        let is_own = database == self.app.core.config.influx.own_database;
+        let is_own = database == self.app.core.config.section::<InfluxConfig>().own_database;
         let role = required_role(measurement);
         if is_own && !self.caller.principal.allows(role) {
             return Err(QueryError(format!("reading \"{measurement}\" needs {}", role.as_str())));
@@ -148,7 +149,7 @@ impl Storage for UserStorage<'_> {
         let catalog = self.catalog.borrow();
         let written = catalog.databases.get(database).into_iter().flat_map(BTreeMap::keys);
         let mut names: BTreeSet<String> = written.map(ToString::to_string).collect();
-        if database == self.app.core.config.influx.own_database {
+        if database == self.app.core.config.section::<InfluxConfig>().own_database {
             names.extend(self.own.measurements()?);
             names.retain(|name| self.caller.principal.allows(required_role(name)));
         }

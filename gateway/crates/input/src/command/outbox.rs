@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use tidegate_base::fast_hash::FastHashMap;
 use tidegate_base::message::Tenant;
-use tidegate_base::telemetry::commands_finished;
 use tidegate_broker::Transmission;
 use tidegate_core::discrete::ONLINE;
 use tidegate_plugin::{DeviceValue, EncodedCommand};
@@ -18,6 +17,7 @@ use super::lifecycle::{DeviceState, Lifecycle, TransmissionState};
 use super::limits::CommandPermit;
 use super::model::{Command, CommandAction, CommandIssuer, CommandOutcome, CommandState, RuleResult};
 use crate::CommandMessage;
+use crate::metrics;
 
 /// How many finished commands that were not stored users can still look up.
 const MAX_FINISHED_UNSTORED: usize = 256;
@@ -231,7 +231,7 @@ impl Outbox {
     }
 
     fn finish_unstored(&mut self, FinishedCommand { command, outcome, rule_result }: FinishedCommand) {
-        commands_finished(outcome.state.as_str()).increment(1);
+        metrics::COMMANDS_FINISHED.of(outcome.state.as_str()).increment(1);
         self.report(rule_result);
         if matches!(command.body.origin, CommandIssuer::User(_)) {
             if self.finished_unstored.len() == MAX_FINISHED_UNSTORED {

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tidegate_base::message::{Action, Tenant};
 use tidegate_base::process::fault_points;
-use tidegate_base::telemetry::commands_finished;
 use tidegate_core::device_data::filter::ObjectFilter;
 use tidegate_core::device_data::list;
 use tidegate_core::error::ApiError;
@@ -23,6 +22,7 @@ use super::Commands;
 use super::model::{CommandState, RuleResult, delete_statements};
 use super::outbox::FinishedCommand;
 use super::record::{CommandView, PendingValue, notification, recorded_outcome, to_operation};
+use crate::metrics;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -53,7 +53,7 @@ impl Commands {
             }
         }
         for same_state in batch.chunk_by(|finished, next| finished.outcome.state == next.outcome.state) {
-            commands_finished(same_state[0].outcome.state.as_str()).increment(same_state.len() as u64);
+            metrics::COMMANDS_FINISHED.of(same_state[0].outcome.state.as_str()).increment(same_state.len() as u64);
         }
         self.outbox.update_quietly(|outbox| outbox.end_batch(&tenant, batch));
     }

@@ -153,7 +153,7 @@ impl Inputs {
     }
 
     pub(super) async fn site_device(&self, tenant: &Tenant, id: u64) -> Result<Option<SiteDevice>, StoreError> {
-        let Some(sites) = self.sites.get() else { return Ok(None) };
+        let Some(sites) = &self.context.sites else { return Ok(None) };
         sites.find(tenant, id).await
     }
 

@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering;
 
 use serde_json::json;
 use tidegate_base::message::{Action, Tenant};
-use tidegate_base::telemetry::commands_finished;
 use tidegate_base::text::{join_with_or, shorten, suggestion};
 use tidegate_core::error::ApiError;
 use tidegate_core::operations::operation::Operation;
@@ -33,6 +32,7 @@ use super::route_loss::TARGET_CLOSED;
 use super::units::{ConvertedNumber, to_device_unit};
 use super::{Commands, SharedOutbox, values};
 use crate::CommandRoute;
+use crate::metrics;
 
 /// How much of an unknown name an error repeats.
 const MAX_ECHO_CHARS: usize = 64;
@@ -57,7 +57,7 @@ impl StagedCommands {
                 self.accepted.push(pending);
             }
             Err(error) => {
-                commands_finished("refused").increment(1);
+                metrics::COMMANDS_FINISHED.of("refused").increment(1);
                 self.outcomes.push(Err(error));
             }
         }

@@ -88,7 +88,7 @@ impl DiscoveryFormat {
             Self::Sparkplug => (&["spBv1.0/+/NBIRTH/+", "spBv1.0/+/NDATA/+", "spBv1.0/+/DDATA/+/+"], ""),
         };
         let is_announcement = |last: &&LastMessage| {
-            let is_own = app.outputs.gateway_ids().is_own_topic(tenant, &last.message.topic);
+            let is_own = app.outputs.is_own_topic(tenant, &last.message.topic);
             last.payload_bytes > 0 && last.message.topic.starts_with(prefix) && !is_own
         };
         let mut count = 0;

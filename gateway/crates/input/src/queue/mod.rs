@@ -31,7 +31,7 @@ use tidegate_base::message::{SourceId, Tenant};
 use tidegate_base::raw_message::RawMessage;
 use tidegate_broker::Reception;
 use tidegate_client::failure::without_response_body;
-use tidegate_engine::output::kinds::home_assistant::GatewayIds;
+use tidegate_engine::output::OutputManager;
 use tidegate_engine::writer::{WriteError, Writer};
 use tidegate_plugin::{SourceKey, StatefulEvent};
 use tidegate_server::http::shared_state::SharedState;
@@ -104,7 +104,7 @@ pub struct InputQueue {
     pub(super) budget: Arc<InputBudget>,
     store: SqlitePool,
     writer: Writer,
-    gateway_ids: Arc<GatewayIds>,
+    outputs: OutputManager,
     pub(super) clock: Clock,
 }
 
@@ -117,9 +117,9 @@ impl InputQueue {
         self.is_enabled.load(Ordering::Relaxed)
     }
 
-    /// Whether the topic belongs to an output to Home Assistant. Reading it would copy the gateway's own devices.
+    /// See [`OutputManager::is_own_topic`].
     pub(crate) fn is_own_topic(&self, topic: &str) -> bool {
-        self.gateway_ids.is_own_topic(&self.tenant, topic)
+        self.outputs.is_own_topic(&self.tenant, topic)
     }
 
     /// Reads the sizes of the input's stored messages. Those up to `position` are samples.
@@ -177,7 +177,7 @@ impl InputQueue {
             budget: budget.clone(),
             store: shared.store.clone(),
             writer: shared.writer.clone(),
-            gateway_ids: shared.outputs.gateway_ids().clone(),
+            outputs: shared.outputs.clone(),
             clock: shared.clock.clone(),
         }))
     }

@@ -29,6 +29,7 @@ use tidegate_base::spec;
 use tidegate_client::endpoint::RemoteEndpoint;
 use tidegate_core::App;
 use tidegate_core::error::ApiError;
+use tidegate_engine::output::kinds::UsedItem;
 use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_server::access::Principal;
 use tokio_util::sync::CancellationToken;
@@ -140,8 +141,8 @@ pub trait InputSource: SourceData {
         false
     }
 
-    /// The stream that it reads, which a site must provide and must not prune.
-    fn stream_name(&self) -> Option<&str> {
+    /// The item that it reads, which a site file must provide and must not prune.
+    fn used_item(&self) -> Option<UsedItem<'_>> {
         None
     }
 

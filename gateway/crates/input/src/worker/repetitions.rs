@@ -11,13 +11,14 @@ use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher as _, RandomState};
 use std::ops::Range;
 
-use tidegate_base::telemetry::input_repetitions;
 use tidegate_core::App;
 use tidegate_core::device_data::object::NewObject;
 use tidegate_core::discrete::cache::DiscreteReport;
 use tidegate_core::error::ApiError;
 use tidegate_core::history::repeats::{find_measurements, has_event};
 use tidegate_core::mixed_batch::ParsedObject;
+
+use crate::metrics;
 
 /// Resent messages that arrive within this time are taken to follow the same reconnection.
 const BURST_MS: u64 = 10_000;
@@ -81,7 +82,7 @@ impl RepetitionFilter {
             }
             self.remember(message, fingerprints);
         }
-        input_repetitions().increment(repetitions.len() as u64);
+        metrics::INPUT_REPETITIONS.increment(repetitions.len() as u64);
         for message in repetitions.into_iter().rev() {
             objects.drain(message.objects.clone());
             reports.retain(|(_, report)| report.arrival.sequence != message.seq);

@@ -119,7 +119,7 @@ pub(super) fn expand_prefix(name: &str) -> Option<&'static str> {
 }
 
 /// Whether `url` is one of the URLs of the core context.
-pub(super) fn is_core_context_url(url: &str) -> bool {
+pub(crate) fn is_core_context_url(url: &str) -> bool {
     let version = url.strip_prefix(URL_STEM).and_then(|rest| rest.strip_suffix(".jsonld"));
     version.is_some_and(|version| VERSIONS.contains(&version))
 }

@@ -51,6 +51,11 @@ impl JsonLdContext {
         Self { url: url.into(), ..self.clone() }
     }
 
+    /// The IRI of each term, without those of the core context.
+    pub(crate) fn terms(&self) -> &HashMap<Box<str>, Box<str>> {
+        &self.terms
+    }
+
     /// Returns a content hash, and the terms as JSON.
     pub(crate) fn to_stored(&self) -> (String, String) {
         let terms: BTreeMap<_, _> = self.terms.iter().collect();

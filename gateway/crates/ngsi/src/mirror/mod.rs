@@ -30,6 +30,7 @@ use super::NgsiApp;
 use super::entities::{EntityChange, StoredEntity, prepare_changes, settle_throttled};
 use super::error::Error;
 use super::visibility::MIRRORED_ID_PREFIX as ID;
+use crate::settings::NgsiConfig;
 
 /// This topic receives the messages of all tenants.
 const TOPIC: &str = "ngsi-ld:mirror";
@@ -46,7 +47,7 @@ type QueuedMessage = (Bytes, oneshot::Sender<Result<(), ClientFailure>>);
 pub(super) async fn start(app: &Arc<NgsiApp>) -> anyhow::Result<()> {
     let topic = TopicKey { tenant: DEFAULT_TENANT.into(), name: TOPIC.into(), non_persistent: false };
     let topic = Arc::new(topic);
-    if !app.config.ngsi.mirror {
+    if !app.config.section::<NgsiConfig>().mirror {
         if app.topics.contains(&topic) {
             app.writer.unsubscribe(topic, CONSUMER).await?;
         }

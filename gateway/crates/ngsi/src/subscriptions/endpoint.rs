@@ -52,7 +52,7 @@ pub(crate) enum EndpointAddress {
 
 /// The delivery settings of a subscription.
 #[derive(Clone, Debug)]
-pub struct NotificationEndpoint {
+pub(crate) struct NotificationEndpoint {
     pub(crate) address: EndpointAddress,
     pub(crate) accept: MediaType,
     /// Additional headers, or metadata for MQTT.
@@ -114,7 +114,7 @@ impl NotificationEndpoint {
     }
 
     /// The scheme, host and port to connect to.
-    pub fn remote_endpoint(&self) -> endpoint::RemoteEndpoint {
+    pub(crate) fn remote_endpoint(&self) -> endpoint::RemoteEndpoint {
         match &self.address {
             EndpointAddress::Http(uri) => endpoint::RemoteEndpoint::from_uri(uri),
             EndpointAddress::Mqtt(broker) => broker.login.endpoint.clone(),

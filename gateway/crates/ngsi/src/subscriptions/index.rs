@@ -11,7 +11,7 @@ use crate::entity_model::Entity;
 
 /// The subscriptions of all tenants.
 #[derive(Default)]
-pub struct NgsiSubscriptionIndex(RwLock<HashMap<Tenant, TenantIndex>>);
+pub(crate) struct NgsiSubscriptionIndex(RwLock<HashMap<Tenant, TenantIndex>>);
 
 #[derive(Default)]
 struct TenantIndex {
@@ -85,7 +85,7 @@ impl NgsiSubscriptionIndex {
     }
 
     /// Removes all subscriptions of a tenant.
-    pub fn remove_all(&self, tenant: &Tenant) {
+    pub(crate) fn remove_all(&self, tenant: &Tenant) {
         self.0.write().remove(tenant);
     }
 
@@ -97,7 +97,7 @@ impl NgsiSubscriptionIndex {
     }
 
     /// The subscriptions of a tenant, oldest first.
-    pub fn list(&self, tenant: &Tenant) -> Vec<Arc<NgsiSubscription>> {
+    pub(crate) fn list(&self, tenant: &Tenant) -> Vec<Arc<NgsiSubscription>> {
         let tenants = self.0.read();
         tenants.get(tenant).map_or_else(Vec::new, |tenant| tenant.by_row_id.values().cloned().collect())
     }

@@ -1,18 +1,24 @@
 //! Active subscriptions with their settings and runtime state.
 
+mod changes;
+pub(crate) mod definition;
 pub(crate) mod endpoint;
 pub(crate) mod handlers;
 pub(crate) mod index;
 pub(crate) mod notifier;
 pub(crate) mod payload;
 mod secrets;
+pub(crate) mod site_file_section;
 pub(crate) mod spec;
 pub(crate) mod startup;
 pub(crate) mod status;
 pub(crate) mod throttling_and_intervals;
+mod tools;
 pub(crate) mod triggers;
 mod unsupported;
+mod validation;
 
+use std::fmt;
 use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
@@ -29,14 +35,16 @@ use self::status::DeliveryStatus;
 use self::throttling_and_intervals::NotificationSchedule;
 use super::context::JsonLdContext;
 
+const PATH: &str = "/ngsi-ld/v1/subscriptions";
+
 /// The name of the output on each subscription's topic.
-pub const CONSUMER: &str = "notifications";
+const CONSUMER: &str = "notifications";
 
 /// The topic of a subscription is named by this prefix and its row id.
 const TOPIC_PREFIX: &str = "ngsi-ld:";
 
 /// Whether `topic` is the queue of a subscription.
-pub fn is_notification_queue(topic: &TopicKey) -> bool {
+pub(crate) fn is_notification_queue(topic: &TopicKey) -> bool {
     topic.name.strip_prefix(TOPIC_PREFIX).is_some_and(|row_id| row_id.parse::<u64>().is_ok())
 }
 
@@ -45,7 +53,7 @@ static LOSS_LOG_THROTTLE: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottle::
 
 /// The part of a subscription that a client can change.
 #[derive(Debug)]
-pub struct SubscriptionSettings {
+pub(crate) struct SubscriptionSettings {
     /// The JSON as the client wrote it, in the terms of `context`.
     pub(crate) fields: Map<String, Value>,
     /// The context with which the subscription was created.
@@ -53,20 +61,20 @@ pub struct SubscriptionSettings {
     /// The context in which notifications are written.
     pub(crate) notification_context: Arc<JsonLdContext>,
     /// The parsed form of `fields`.
-    pub spec: SubscriptionSpec,
+    pub(crate) spec: SubscriptionSpec,
     /// The user whose permissions limit the notifications. `None` if the subscription was created without a login, or
     /// before users were recorded.
     pub(crate) subscriber: Option<Arc<str>>,
 }
 
 /// An NGSI-LD subscription with its runtime state.
-pub struct NgsiSubscription {
+pub(crate) struct NgsiSubscription {
     /// A URI.
-    pub id: Box<str>,
+    pub(crate) id: Box<str>,
     /// The row id, taken from the gateway's object ids.
     pub(crate) row_id: u64,
     /// The queue for this subscription's notifications.
-    pub topic: Arc<TopicKey>,
+    pub(crate) topic: Arc<TopicKey>,
     /// Milliseconds since the epoch.
     pub(crate) created_ms: i64,
     settings: RwLock<Arc<SubscriptionSettings>>,
@@ -76,6 +84,13 @@ pub struct NgsiSubscription {
     pub(crate) status: Mutex<DeliveryStatus>,
     /// The state of throttled and periodic notifications.
     pub(crate) schedule: Mutex<NotificationSchedule>,
+}
+
+/// Leaves out the settings, which contain secrets.
+impl fmt::Debug for NgsiSubscription {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NgsiSubscription").field("id", &self.id).finish_non_exhaustive()
+    }
 }
 
 impl NgsiSubscription {
@@ -102,7 +117,7 @@ impl NgsiSubscription {
     }
 
     /// The current settings.
-    pub fn settings(&self) -> Arc<SubscriptionSettings> {
+    pub(crate) fn settings(&self) -> Arc<SubscriptionSettings> {
         self.settings.read().clone()
     }
 
@@ -113,7 +128,7 @@ impl NgsiSubscription {
     }
 
     /// Locks the outcome of the delivery attempts so far.
-    pub fn status(&self) -> MutexGuard<'_, DeliveryStatus> {
+    pub(crate) fn status(&self) -> MutexGuard<'_, DeliveryStatus> {
         self.status.lock()
     }
 

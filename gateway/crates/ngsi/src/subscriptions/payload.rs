@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tidegate_base::message::{Action, ApiName, Message, Tenant};
 use tidegate_base::notification_frame::frame_bytes;
+use tidegate_base::time::timestamps;
 use tidegate_store::StoreError;
 
 use super::spec::{JoinMode, SubscriptionSpec};
@@ -203,14 +204,21 @@ pub(crate) fn check_size(app: &NgsiApp, subscription: &NgsiSubscription, message
     false
 }
 
-fn build_message(subscription: &NgsiSubscription, entity: &Entity, action: Action, body: String) -> Arc<Message> {
+pub(super) fn build_message(
+    subscription: &NgsiSubscription,
+    entity: &Entity,
+    action: Action,
+    body: String,
+) -> Arc<Message> {
+    // Filters such as `rate-limit` and `dedup` go by this time. A deletion has none, so it does not count as a repeat.
+    let time = if action == Action::Delete { String::new() } else { timestamps::format_ms(entity.modified_ms) };
     Arc::new(Message {
         tenant: subscription.topic.tenant.clone(),
         api: API,
         action,
         source: (&*entity.id).into(),
         kind: entity.types.first().cloned(),
-        time: "".into(),
+        time: time.into(),
         body: body.into(),
         record: None,
     })

@@ -114,7 +114,7 @@ impl EntitySelector {
 
 /// A parsed and validated subscription.
 #[derive(Clone, Debug)]
-pub struct SubscriptionSpec {
+pub(crate) struct SubscriptionSpec {
     /// `None` matches entities of any type.
     pub(crate) selectors: Option<Vec<EntitySelector>>,
     /// `None` watches all attributes.
@@ -138,7 +138,7 @@ pub struct SubscriptionSpec {
     /// How to include related entities, and to what depth.
     pub(crate) join: Option<(JoinMode, usize)>,
     /// Where notifications are sent.
-    pub endpoint: NotificationEndpoint,
+    pub(crate) endpoint: NotificationEndpoint,
 }
 
 /// Where related entities appear in a notification.
@@ -153,12 +153,22 @@ pub(crate) enum JoinMode {
 impl SubscriptionSpec {
     /// Whether an entity satisfies the selectors and queries.
     pub(crate) fn matches(&self, entity: &Entity) -> bool {
-        let any_selector_matches =
-            |selectors: &Vec<EntitySelector>| selectors.iter().any(|selector| selector.matches(entity));
-        self.selectors.as_ref().is_none_or(any_selector_matches)
-            && self.values.as_ref().is_none_or(|query| query.matches(entity))
-            && self.geo_query.as_ref().is_none_or(|query| query.matches(entity))
-            && self.scopes.as_ref().is_none_or(|query| query.matches(&entity.scopes))
+        self.unmatched_field(entity).is_none()
+    }
+
+    /// The first selector or query that an entity does not satisfy.
+    pub(super) fn unmatched_field(&self, entity: &Entity) -> Option<&'static str> {
+        if self.selectors.as_ref().is_some_and(|all| !all.iter().any(|selector| selector.matches(entity))) {
+            Some("entities")
+        } else if self.values.as_ref().is_some_and(|query| !query.matches(entity)) {
+            Some("q")
+        } else if self.geo_query.as_ref().is_some_and(|query| !query.matches(entity)) {
+            Some("geoQ")
+        } else if self.scopes.as_ref().is_some_and(|query| !query.matches(&entity.scopes)) {
+            Some("scopeQ")
+        } else {
+            None
+        }
     }
 
     pub(crate) fn watches(&self, name: &str) -> bool {

@@ -9,10 +9,10 @@ use sqlx::Row as _;
 use tidegate_base::message::Tenant;
 use tidegate_base::process::supervisor::supervised;
 use tidegate_engine::subscription_extension::SubscriptionExtension;
-use tidegate_engine::subscription_plugin_loader::{LoadMode, SubscriptionPluginLoader};
+use tidegate_engine::subscription_plugin_loader::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
 use tidegate_store::Statement;
 
-use super::handlers::{build_route, start_delivery};
+use super::changes::{build_route, start_delivery};
 use super::spec::SubscriptionSpec;
 use super::{NgsiSubscription, SubscriptionSettings, throttling_and_intervals, unsupported};
 use crate::NgsiApp;
@@ -93,19 +93,9 @@ impl StoredContexts {
 async fn load_plugins(app: Arc<NgsiApp>, with_plugins: Vec<Arc<NgsiSubscription>>) {
     for subscription in with_plugins {
         let tenant = &subscription.topic.tenant;
-        let Some(before) = app.routes.get(tenant, subscription.row_id) else { continue };
-        let loader = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Lenient };
-        let loaded =
-            app.stopping.run_until_cancelled(build_route(loader, &subscription, before.extension.clone())).await;
-        match loaded {
+        match app.stopping.run_until_cancelled(replace_placeholders(&app, &subscription)).await {
             None => return,
-            Some(Ok(route)) => {
-                let guard = app.subscription_lock.lock().await;
-                // A PATCH may have replaced the plugins in the meantime.
-                if app.routes.get(tenant, subscription.row_id).is_some_and(|current| Arc::ptr_eq(&current, &before)) {
-                    app.routes.replace(Arc::new(route));
-                }
-                drop(guard);
+            Some(Ok(())) => {
                 app.pipeline.release_due(tenant, subscription.row_id).await;
             }
             Some(Err(error)) => {
@@ -118,4 +108,19 @@ async fn load_plugins(app: Arc<NgsiApp>, with_plugins: Vec<Arc<NgsiSubscription>
             }
         }
     }
+}
+
+async fn replace_placeholders(app: &NgsiApp, subscription: &Arc<NgsiSubscription>) -> Result<(), PluginLoadError> {
+    let tenant = &subscription.topic.tenant;
+    let loader = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Lenient };
+    // A PATCH or a canary can change the route in the meantime, and keep some of its placeholders.
+    while let Some(before) = app.routes.get(tenant, subscription.row_id) {
+        let route = build_route(loader, subscription, before.extension.clone()).await?;
+        let _guard = app.subscription_lock.lock().await;
+        if app.routes.get(tenant, subscription.row_id).is_some_and(|current| Arc::ptr_eq(&current, &before)) {
+            app.routes.replace(Arc::new(route));
+            break;
+        }
+    }
+    Ok(())
 }

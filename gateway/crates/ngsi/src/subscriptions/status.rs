@@ -9,7 +9,7 @@ use tidegate_store::{Statement, Value as Column};
 /// database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct DeliveryStatus {
+pub(crate) struct DeliveryStatus {
     /// The number of attempts, including lost notifications.
     sent: u64,
     /// The number of failed attempts, including lost notifications.
@@ -49,6 +49,11 @@ impl DeliveryStatus {
         self.last
     }
 
+    /// The time of the last attempt, if it has failed.
+    pub(super) fn current_failure_ms(&self) -> Option<i64> {
+        self.failed_at.filter(|_| self.fails)
+    }
+
     /// Builds the statement that stores this status for a subscription. The statement does nothing if a newer status is
     /// already stored.
     pub(crate) fn update_statement(&self, row_id: u64) -> Statement {
@@ -60,7 +65,7 @@ impl DeliveryStatus {
     }
 
     /// Adds the status fields to the subscription's `notification` object.
-    pub fn write_fields(&self, notification: &mut Map<String, Value>) {
+    pub(crate) fn write_fields(&self, notification: &mut Map<String, Value>) {
         let Some(last_attempt_ms) = self.last else { return };
         notification.insert("status".to_owned(), if self.fails { "failed" } else { "ok" }.into());
         notification.insert("timesSent".to_owned(), json!(self.sent));

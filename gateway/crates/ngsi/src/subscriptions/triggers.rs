@@ -31,7 +31,7 @@ impl<'a> EntityEvent<'a> {
 
 impl SubscriptionSpec {
     /// Whether the subscription is neither paused nor expired.
-    pub fn is_running(&self, clock: &Clock) -> bool {
+    pub(crate) fn is_running(&self, clock: &Clock) -> bool {
         self.is_active && !self.is_expired(clock)
     }
 

@@ -4,6 +4,7 @@
 //! changes, so these checks are separate from parsing.
 
 use serde_json::{Map, Value};
+use tidegate_base::json::InvalidInput;
 
 use crate::error::{Error, ErrorKind};
 use crate::names::is_name;
@@ -29,7 +30,7 @@ fn check_field(name: &str, value: &Value) -> Result<(), Error> {
         "ngsildConformance" => check_version(value.as_str().unwrap_or_default()),
         "geoQ" => Ok(check_fields(value).map_err(|error| error.within("geoQ"))?),
         "expandValues" | "jsonKeys" if !value.as_str().unwrap_or_default().split(',').map(str::trim).all(is_name) => {
-            Err(Error::bad_request(format!("{name}: must be names of attributes, separated by commas")))
+            Err(InvalidInput::new(name, "must be names of attributes, separated by commas").into())
         }
         "notification" => check_notification(value),
         _ => Ok(()),
@@ -42,11 +43,11 @@ fn check_version(version: &str) -> Result<(), Error> {
         return Ok(());
     }
     let (major, minor) = VERSION;
-    let detail = format!(
-        "ngsildConformance: converting notifications to version {version} is not supported; remove the field to get \
-         version {major}.{minor}"
+    let reason = format!(
+        "converting notifications to version {version} is not supported; remove the field to get version \
+         {major}.{minor}"
     );
-    Err(Error::new(ErrorKind::OperationNotSupported, detail))
+    Err(Error::in_field(ErrorKind::OperationNotSupported, InvalidInput::new("ngsildConformance", reason)))
 }
 
 fn check_notification(notification: &Value) -> Result<(), Error> {
@@ -58,8 +59,9 @@ fn check_notification(notification: &Value) -> Result<(), Error> {
     };
     match pairs.filter_map(|pair| pair["key"].as_str()).find(is_misspelt) {
         None => Ok(()),
-        Some(key) => Err(Error::bad_request(format!(
-            "notification.endpoint.notifierInfo: '{key}' is not supported; the keys are MQTT-Version and MQTT-QoS"
-        ))),
+        Some(key) => {
+            let reason = format!("'{key}' is not supported; the keys are MQTT-Version and MQTT-QoS");
+            Err(InvalidInput::new("notification.endpoint.notifierInfo", reason).into())
+        }
     }
 }

@@ -16,9 +16,10 @@ use crate::faults::admission::{Admission, FailedCall, admit, record_failed_call,
 use crate::faults::quarantine::Quarantine;
 use crate::host::functions::{CallBatch, CallInput, SharedServices};
 use crate::memory::eviction::SMALL_INSTANCE_BYTES;
+use crate::metrics;
 use crate::sandbox::cpu_time::CpuStopwatch;
 use crate::sandbox::guest::{LiveInstance, PluginCall};
-use crate::sandbox::instance_cache::{StatefulLimit, state_lost_counter};
+use crate::sandbox::instance_cache::StatefulLimit;
 use crate::sandbox::wasm_engine::EpochTicker;
 use crate::{LogLine, PluginFault, PluginInstance, PluginLimits, Verdict};
 
@@ -267,7 +268,7 @@ impl PluginCaller {
             return Ok(results);
         };
         if current.has_instance_state() {
-            state_lost_counter("trap").increment(1);
+            metrics::PLUGIN_STATE_LOST.of("trap").increment(1);
         }
         let message = &batch.messages()[results.len()];
         record_failure(std::slice::from_ref(message), &fault, results.is_empty());

@@ -34,7 +34,7 @@ impl BuiltInPlugin {
         if loaded.world() == world {
             return Ok(());
         }
-        let reason = format!("its replacement is for the world '{}', not '{}'", loaded.world().name(), world.name());
+        let reason = format!("its replacement is of the kind '{}', not '{}'", loaded.world().name(), world.name());
         Err(PluginError::Component { plugin: PluginId::built_in(self.name()), reason })
     }
 }

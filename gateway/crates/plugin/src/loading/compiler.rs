@@ -10,15 +10,16 @@ use std::path::PathBuf;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Instant;
 
-use metrics::Counter;
 use nix::sys::resource::{Resource, setrlimit};
 use tidegate_base::config::PluginEngine;
 use tidegate_base::process::background::lower_priority;
 use tidegate_base::process::machine::MemoryLimit;
+use tidegate_base::telemetry::Counter;
 use wasmtime::Engine;
 
 use super::compile_memory::{check_compile_memory, describe_limit};
 use super::compile_target::CompileTarget;
+use crate::metrics;
 use crate::sandbox::wasm_engine::create_engine;
 use crate::{PluginError, PluginId, PluginLimits};
 
@@ -98,7 +99,7 @@ impl Compiler {
 }
 
 pub(crate) fn compilation_counter(plugin: &str) -> Counter {
-    metrics::counter!("tidegate_plugin_compilations_total", "plugin" => plugin.to_owned())
+    metrics::PLUGIN_COMPILATIONS.with(&[plugin])
 }
 
 #[cfg(feature = "compiler")]

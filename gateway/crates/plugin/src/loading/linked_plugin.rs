@@ -5,11 +5,11 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, Weak};
 
-use metrics::Histogram;
 use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::message::Tenant;
+use tidegate_base::telemetry::Histogram;
 use tidegate_base::telemetry::LogThrottle;
 use wasmtime::component::{Component, HasSelf, InstancePre, Linker};
 use wasmtime::{Engine, Store};
@@ -20,6 +20,7 @@ use crate::faults::usage_and_failures::{PluginUsage, UsageCounters};
 use crate::host::functions::HostState;
 use crate::host::measurements::AddedMeasurements;
 use crate::host::wasi;
+use crate::metrics;
 use crate::sandbox::bindings::decoder::tidegate::plugin::measurements;
 use crate::sandbox::bindings::decoder::{Decoder, DecoderPre};
 use crate::sandbox::bindings::discovery::tidegate::plugin::{control, discovery};
@@ -284,7 +285,7 @@ impl Plugin {
         compilation_counter(id.metric_label()).increment(0);
         Self(Arc::new(LoadedPlugin {
             usages: Mutex::default(),
-            call_seconds: metrics::histogram!("tidegate_plugin_call_seconds", "plugin" => id.metric_label().to_owned()),
+            call_seconds: metrics::PLUGIN_CALL_SECONDS.with(&[id.metric_label()]),
             imports_wasi: code.instance_pre().is_ok_and(|pre| imports_wasi(pre.engine(), pre.component())),
             id,
             code,

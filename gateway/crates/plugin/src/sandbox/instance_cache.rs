@@ -20,13 +20,13 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use lru::LruCache;
-use metrics::{Counter, counter};
 use parking_lot::Mutex;
 use tidegate_base::message::Tenant;
 
 use super::cpu_time::without_charge;
 use super::guest::LiveInstance;
 use crate::memory::eviction::{EvictionClass, EvictionRank, IdleInstances, Lack, SMALL_INSTANCE_BYTES};
+use crate::metrics;
 use crate::{MemoryBudget, Plugin, PluginInstance};
 
 /// When the cache is full and the tenant with the most instances adds another, only one in this many is admitted. It
@@ -207,7 +207,7 @@ impl IdleInstances for Mutex<CachedInstances> {
         // Unmapping a large instance takes milliseconds, and this thread may be in the call of a small one.
         without_charge(|| drop(evicted));
         if rank.class == EvictionClass::Pinned {
-            state_lost_counter("eviction").increment(1);
+            metrics::PLUGIN_STATE_LOST.of("eviction").increment(1);
         }
     }
 }
@@ -328,12 +328,12 @@ impl CachedInstances {
             && let Some(largest) = self.stateful.largest_tenant()
         {
             drop(self.stateful.pop_oldest(&largest));
-            state_lost_counter("eviction").increment(1);
+            metrics::PLUGIN_STATE_LOST.of("eviction").increment(1);
         }
     }
 
     fn clear(&mut self) {
-        state_lost_counter("trap").increment(self.stateful.count as u64);
+        metrics::PLUGIN_STATE_LOST.of("trap").increment(self.stateful.count as u64);
         (self.stateless, self.stateful) = (TenantInstances::default(), TenantInstances::default());
         self.spares.clear();
     }
@@ -422,9 +422,4 @@ impl TenantInstances {
 /// Whether a subscription or an in-flight message still holds the instance.
 fn is_owned(instance: &PluginInstance) -> bool {
     Arc::strong_count(&instance.0) > 1
-}
-
-/// Counts stateful instances that were dropped with their state.
-pub(crate) fn state_lost_counter(reason: &'static str) -> Counter {
-    counter!("tidegate_plugin_state_lost_total", "reason" => reason)
 }

@@ -101,7 +101,7 @@ fn replacements_are_checked() {
     assert!(!reason(b"not wasm").is_empty());
     assert_eq!(reason(&vec![0; (1 << 20) + 1]), "its replacement is longer than 1048576 bytes");
     let other_world = reason(&component("fragments-to-copy"));
-    assert_eq!(other_world, "its replacement is for the world 'transform', not 'filter'");
+    assert_eq!(other_world, "its replacement is of the kind 'transform', not 'filter'");
 }
 
 #[tokio::test]

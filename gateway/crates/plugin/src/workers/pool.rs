@@ -21,7 +21,6 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tidegate_base::process::supervisor::supervised_thread;
-use tidegate_base::telemetry::register_at_zero;
 use wasmtime::Engine;
 
 use super::batch_split::BatchSplit;
@@ -32,7 +31,7 @@ use crate::faults::admission::{Admission, admit};
 use crate::faults::quarantine::Quarantine;
 use crate::host::functions::{CallBatch, HostServices, SharedServices};
 use crate::sandbox::guest::{InstanceProperties, LiveInstance, PluginCall};
-use crate::sandbox::instance_cache::{InstanceCache, StatefulLimit, state_lost_counter};
+use crate::sandbox::instance_cache::{InstanceCache, StatefulLimit};
 use crate::sandbox::wasm_engine::EpochTicker;
 use crate::{BatchResults, MemoryBudget, PluginError, PluginFault, PluginInstance, PluginLimits, Verdict, World};
 
@@ -79,7 +78,6 @@ impl WorkerPool {
             stateful_limit: StatefulLimit::new(limits.instances),
             services: Arc::new(HostServices { memory: MemoryBudget::new(limits), ..HostServices::default() }),
         });
-        register_at_zero(state_lost_counter, &["trap", "eviction"]);
         let mut threads = Vec::new();
         let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let assignable_workers = (cores - 1).max(1);

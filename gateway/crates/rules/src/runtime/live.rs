@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use tidegate_base::message::Tenant;
 use tidegate_base::process::supervisor::supervised;
-use tidegate_base::telemetry::{rule_faults, rule_firings};
 use tidegate_core::App;
 use tidegate_core::devices::pair::DevicePair;
 use tidegate_core::error::ApiError;
@@ -35,6 +34,7 @@ use crate::logic::{
     Cause, DeletedReadings, DesiredStatus, Doubt, Effect, Event, Firing, Freshness, Limits, RuleEngine,
     SandboxEvaluator, SlowRun, TimedEvent,
 };
+use crate::metrics;
 use crate::spec::{Name, Rule};
 
 /// A refused `set` goes back to its rule within the step. If that causes further refusals, they wait for the next one.
@@ -457,7 +457,7 @@ impl LiveRules {
             self.slow_calls.start(call, &self.evaluator);
         }
         for reason in outcome.faults {
-            rule_faults(reason).increment(1);
+            metrics::RULE_FAULTS.of(reason).increment(1);
         }
         if let Some(run) = &mut self.run {
             run.slow_run = run.slow_run.take().or(outcome.slow_run);
@@ -476,7 +476,7 @@ impl LiveRules {
         for (effect, outcome) in firing.effects.iter().zip(outcomes) {
             let Some(reason) = &outcome.reason else { continue };
             if matches!(effect, Effect::Set { .. }) || effect.options().is_safe {
-                rule_faults("action").increment(1);
+                metrics::RULE_FAULTS.of("action").increment(1);
                 let target = self.describe_target(effect).await;
                 self.events.push(refused_event(firing, effect, reason, target));
             } else if self.engine.has_rule(&firing.rule) {
@@ -499,14 +499,14 @@ impl LiveRules {
     }
 
     fn note_failed_action(&mut self, rule: Name, reason: &str) {
-        rule_faults("action").increment(1);
+        metrics::RULE_FAULTS.of("action").increment(1);
         self.failed_actions.insert(rule, format!("an action has failed: {reason}"));
     }
 
     fn record(&mut self, mut fired: Vec<(Firing, Vec<ActionOutcome>)>) {
         fired.sort_by(|(first, _), (second, _)| first.rule.cmp(&second.rule));
         for of_rule in fired.chunk_by(|(first, _), (second, _)| first.rule == second.rule) {
-            rule_firings().increment(of_rule.len() as u64);
+            metrics::RULE_FIRINGS.increment(of_rule.len() as u64);
             // A rule that only computes values fires with every reading, and its result has a history of its own.
             let acts = |firing: &&Firing| firing.effects.iter().any(|effect| !matches!(effect, Effect::Store { .. }));
             let lines = of_rule.iter().map(|(firing, _)| firing).filter(acts).map(firing_times::encode);

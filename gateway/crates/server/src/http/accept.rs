@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate_base::telemetry::tls_handshakes_failed;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -14,6 +13,7 @@ use super::dead_and_slow_peers::{MonitoredSocket, ReadRateCheck};
 use crate::access::ClientConnection;
 use crate::access::limits::{ConnectionMemory, ConnectionSlots};
 use crate::access::refusal_history::LoginProtocol;
+use crate::metrics;
 
 /// Delay after a failed accept, for example when the process is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -85,7 +85,7 @@ pub(crate) async fn handshake(
 ) -> io::Result<TlsStream<MonitoredSocket>> {
     let result = tokio::time::timeout(timeout, tls.accept(socket)).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
     result.inspect_err(|error| {
-        tls_handshakes_failed().increment(1);
+        metrics::TLS_HANDSHAKES_FAILED.increment(1);
         tracing::debug!(%error, "a TLS handshake failed");
     })
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{FutureExt as _, SinkExt as _, StreamExt as _};
-use tidegate_base::telemetry::{LogThrottle, acknowledgements_ignored};
+use tidegate_base::telemetry::LogThrottle;
 use tidegate_engine::backlog::TopicKey;
 use tidegate_engine::delivery::{Delivery, ParsedAck};
 use tidegate_engine::writer::Writer;
@@ -29,6 +29,7 @@ use super::metered_socket::{MeteredSocket, UnparsedBytes};
 use super::ping_timer::{Liveness, PingTimer};
 use crate::access::ClientConnection;
 use crate::access::limits::{BufferCharge, FREE_BUFFER_BYTES};
+use crate::metrics;
 
 /// The in-band command that unsubscribes the consumer. The server then closes the connection without a reply.
 const UNSUBSCRIBE: &str = "unsubscribe_subscriber";
@@ -150,8 +151,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> SocketReader<S> {
         }
         match delivery.parse_ack(text) {
             ParsedAck::ThisConnection(id) => return Ok(Some(Reply::Ack(id))),
-            ParsedAck::OtherConnection => acknowledgements_ignored("unknown").increment(1),
-            ParsedAck::Malformed => acknowledgements_ignored("garbage").increment(1),
+            ParsedAck::OtherConnection => metrics::ACKS_IGNORED.of("unknown").increment(1),
+            ParsedAck::Malformed => metrics::ACKS_IGNORED.of("garbage").increment(1),
         }
         Ok(None)
     }
@@ -466,7 +467,7 @@ where
             }
             // Tungstenite replies to pings by itself, without waiting for the outbox to empty.
             Message::Ping(_) => received.has_activity = true,
-            Message::Binary(_) => acknowledgements_ignored("binary").increment(1),
+            Message::Binary(_) => metrics::ACKS_IGNORED.of("binary").increment(1),
             Message::Frame(_) => {}
             Message::Close(frame) => {
                 received.closed = Some(frame.map(|frame| frame.code));
@@ -485,7 +486,7 @@ where
     let ack_count = ack_ids.len();
     received.acknowledged = delivery.acknowledge(ack_ids);
     if received.acknowledged.len() < ack_count {
-        acknowledgements_ignored("unknown").increment((ack_count - received.acknowledged.len()) as u64);
+        metrics::ACKS_IGNORED.of("unknown").increment((ack_count - received.acknowledged.len()) as u64);
     }
     received
 }

@@ -11,12 +11,12 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
-use tidegate_base::telemetry::responses_lost;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::access::limits::ConnectionSlot;
+use crate::metrics;
 
 /// Limits the unsent bytes that the kernel queues per connection, so that an urgent frame (the reply to a consumer's
 /// ping) is not stuck behind megabytes.
@@ -108,7 +108,7 @@ impl MonitoredSocket {
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer has stopped responding")));
             }
             if self.read_rate.is_slow() && !self.upgraded.load(Ordering::Relaxed) {
-                responses_lost("slow").increment(1);
+                metrics::ANSWERS_LOST.of("slow").increment(1);
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer reads too slowly")));
             }
         }

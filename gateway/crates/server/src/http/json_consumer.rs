@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use tidegate_base::telemetry::acknowledgements_ignored;
 use tidegate_base::time::duration;
 use tidegate_engine::delivery::Delivery;
 use tidegate_engine::failed_deliveries::FailurePolicy;
@@ -16,6 +15,7 @@ use tidegate_store::StoreError;
 use tokio::time::Instant;
 
 use super::ack_timer::{AckTimer, Timeout};
+use crate::metrics;
 
 // A close frame has space for a reason of 123 bytes.
 const MALFORMED_REPLY: &str =
@@ -155,7 +155,7 @@ impl JsonConsumer {
         let Failure { id, kind, reason } = failure;
         let JsonOptions { failures, is_pipelined, .. } = &self.options;
         if !delivery.connection.is_in_flight(id) {
-            acknowledgements_ignored("unknown").increment(1);
+            metrics::ACKS_IGNORED.of("unknown").increment(1);
             return Ok(());
         }
         let reason = reason.as_deref().unwrap_or("the client gave no reason");

@@ -16,7 +16,6 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
-use tidegate_base::telemetry::{ConnectionGuard, counters};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
@@ -33,6 +32,7 @@ use super::response_budget::ResponseBudget;
 use super::router_bypass::HttpHandlers;
 use crate::access::ClientConnection;
 use crate::access::refusal_history::LoginProtocol;
+use crate::metrics;
 
 /// How long requests may take to finish when the gateway stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -83,7 +83,7 @@ impl HttpListener {
                         tokio::task::yield_now().await;
                     }
                     let response = response_budget.reserve(response, is_retryable);
-                    counters().count_response(response.status());
+                    metrics::count_response(response.status());
                     Ok(response)
                 }
             });
@@ -102,7 +102,8 @@ impl HttpListener {
                     upgraded: socket.upgraded_flag(),
                     stop: stop.child_token(),
                 };
-                let connection_guard = ConnectionGuard::new(if is_secure { "https" } else { "http" });
+                let connection_guard =
+                    metrics::CONNECTIONS.add_until_dropped(if is_secure { "https" } else { "http" }, 1);
                 connections.spawn(async move {
                     let _connection_guard = connection_guard;
                     match tls {

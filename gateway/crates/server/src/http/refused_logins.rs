@@ -5,13 +5,14 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tidegate_base::message::Tenant;
-use tidegate_base::telemetry::{LogThrottle, logins_refused};
+use tidegate_base::telemetry::LogThrottle;
 use tidegate_base::text::shorten;
 
 use crate::access::refusal_history::{
     AcceptedLogin, LoginFailure, LoginProtocol, RefusalGroup, RefusalHistory, RefusalKey,
 };
 use crate::access::{Authenticator, ClientConnection, LoginThrottle, MIN_PASSWORD_CHARS, check_user_name, split_login};
+use crate::metrics;
 
 /// Maximum log lines per second about throttled addresses.
 const BACKOFF_LINES_PER_SECOND: u32 = 5;
@@ -90,7 +91,7 @@ impl RefusedLogins {
     }
 
     fn log(&self, peer: &ClientConnection, reason: &'static str, user: Option<&str>) {
-        logins_refused(reason).increment(1);
+        metrics::LOGINS_REFUSED.of(reason).increment(1);
         peer.set_refusal_reason(reason);
         if let Some(suppressed) = self.refusal_lines.try_pass(Instant::now()) {
             tracing::warn!(address = %peer, user, reason, suppressed, "a login was refused");

@@ -14,11 +14,12 @@ use axum::response::Response;
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE};
-use tidegate_base::telemetry::{UnsentBytesGuard, responses_lost};
+use tidegate_base::telemetry::GaugeGuard;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::body_budget::SMALL_BODY_BYTES;
 use super::problem::Problem;
+use crate::metrics;
 
 /// How much is handed to the connection at a time. The connection copies each chunk, and keeps the buffer afterwards.
 pub const CHUNK_BYTES: usize = 16 << 10;
@@ -54,12 +55,12 @@ impl ResponseBudget {
         let Some(length) = length.filter(|length| *length > SMALL_BODY_BYTES) else { return response };
         let units = u32::try_from(length.div_ceil(UNIT_BYTES).min(self.units)).unwrap_or(u32::MAX);
         if let Ok(permit) = self.permits.clone().try_acquire_many_owned(units) {
-            let gauge = UnsentBytesGuard::new(length);
+            let gauge = metrics::UNSENT_BYTES.add_until_dropped("", length);
             return response.map(|body| {
                 Body::new(ReservedResponseBody { body, chunk: Bytes::new(), _permit: permit, _gauge: gauge })
             });
         }
-        responses_lost("no_room").increment(1);
+        metrics::ANSWERS_LOST.of("no_room").increment(1);
         if is_retryable || response.extensions().get::<SafeToRetry>().is_some() {
             return (self.render_problem)(Problem::unavailable("Too many large responses are waiting to be read."));
         }
@@ -76,7 +77,7 @@ struct ReservedResponseBody {
     /// Data from `body` that has not been passed on yet.
     chunk: Bytes,
     _permit: OwnedSemaphorePermit,
-    _gauge: UnsentBytesGuard,
+    _gauge: GaugeGuard,
 }
 
 impl hyper::body::Body for ReservedResponseBody {

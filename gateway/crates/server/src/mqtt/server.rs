@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidegate_base::telemetry::ConnectionGuard;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -16,6 +15,7 @@ use super::session::{MqttLogin, OpenedSession, SessionFactory};
 use crate::access::ClientConnection;
 use crate::http::refused_logins::RefusedLogins;
 use crate::http::shared_state::SharedState;
+use crate::metrics;
 
 /// How long connections may take to end when the gateway stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -66,7 +66,7 @@ impl MqttServer {
     {
         let server = self.clone();
         self.0.connections.spawn(async move {
-            let _connection_guard = ConnectionGuard::new("mqtt");
+            let _connection_guard = metrics::CONNECTIONS.add_until_dropped("mqtt", 1);
             connection::serve(stream, peer, certificate_name, &server).await;
         });
     }

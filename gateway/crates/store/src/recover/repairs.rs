@@ -136,7 +136,7 @@ const REPAIRS: &[Repair] = &[
     // Topics and consumers.
     repair(
         1,
-        "consumers removed because their topic is lost",
+        "consumers removed because their queue is lost",
         "DELETE FROM consumer WHERE topic NOT IN (SELECT id FROM topic)",
     ),
     repair(1, "", "DELETE FROM cursor WHERE consumer NOT IN (SELECT id FROM consumer)"),
@@ -144,7 +144,7 @@ const REPAIRS: &[Repair] = &[
     repair(57, "", "DELETE FROM consumer_dead_letter WHERE consumer NOT IN (SELECT id FROM consumer)"),
     repair(
         7,
-        "consumers created again for their push endpoints",
+        "consumers created again for their outputs",
         "INSERT OR IGNORE INTO consumer(topic, name, created)
          SELECT topic.id, push.consumer, push.created
          FROM push JOIN topic ON topic.tenant = push.tenant AND topic.name = push.topic WHERE non_persistent = 0",
@@ -156,12 +156,12 @@ const REPAIRS: &[Repair] = &[
     ),
     repair(
         1,
-        "topics removed because their consumers are lost",
+        "queues removed because their consumers are lost",
         "DELETE FROM topic WHERE id NOT IN (SELECT topic FROM consumer)",
     ),
     repair(
         1,
-        "waiting messages removed because their topic is gone",
+        "waiting messages removed because their queue is gone",
         "DELETE FROM msg WHERE topic NOT IN (SELECT id FROM topic)",
     ),
     repair(

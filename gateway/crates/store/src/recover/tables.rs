@@ -187,7 +187,7 @@ pub(super) const TABLES: [TableSpec; 106] = [
     TableSpec { is_binary: true, ..table("binary_piece", "pieces of files", ANY) },
     TableSpec {
         recognizes: |values| starts_with(&values[3], "{\"id\":"),
-        advice: "Create lost subscriptions again: until then, their topics get no new messages.",
+        advice: "Create lost subscriptions again: until then, their queues get no new messages.",
         ..table("subscription", "subscriptions", JSON_BODY)
     },
     TableSpec {
@@ -215,8 +215,8 @@ pub(super) const TABLES: [TableSpec; 106] = [
         recognizes: |values| !starts_with(&values[2], "[") && !starts_with(&values[2], "{"),
         ..table("topic", "topics", ANY)
     },
-    table("topic_setting", "topic settings", ANY),
-    table("tenant_setting", "topic settings of tenants", ANY),
+    table("topic_setting", "queue settings", ANY),
+    table("tenant_setting", "queue settings of tenants", ANY),
     // `cursor` has the same column types, but a JSON array in place of the name.
     TableSpec {
         recognizes: |values| !starts_with(&values[2], "[") && !is_stream_partition(values),
@@ -233,8 +233,8 @@ pub(super) const TABLES: [TableSpec; 106] = [
         )
     },
     TableSpec {
-        advice: "Create lost push consumers again; their messages are still waiting.",
-        ..table("push", "push consumers", "json_valid(target)")
+        advice: "Create lost outputs again; their messages are still waiting.",
+        ..table("push", "outputs", "json_valid(target)")
     },
     TableSpec {
         grants_access: true,

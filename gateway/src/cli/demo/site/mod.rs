@@ -12,10 +12,10 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
-use tidegate_admin::api::devices::PINS_PATH;
-use tidegate_admin::site_file::SITE_FILE_PATH;
+use tidegate_api::devices::PINS_PATH;
 use tidegate_base::clock::Clock;
 use tidegate_base::random::random_fraction;
+use tidegate_site_file::SITE_FILE_PATH;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
@@ -184,7 +184,7 @@ Things to try:
   - The input switchboard polls a Modbus meter. Find its frequency with a test
     read of input register 6 of unit 1.
   - The cooling pump overheats every five minutes. Restart it to clear its alarm.
-  - The consumer nightlyExport is offline, so the topic archive has a backlog.
+  - The consumer nightlyExport is offline, so the queue archive has a backlog.
 
 For the command line:
   export TIDEGATE_URL=http://{http} TIDEGATE_USER={ADMIN_USER} TIDEGATE_PASSWORD={password}

@@ -1,7 +1,7 @@
 //! Simulated Tasmota, Zigbee2MQTT and Shelly devices, which publish their own formats on ordinary MQTT topics.
 
 use serde_json::{Value, json};
-use tidegate_admin::api::devices::DEVICES_PATH;
+use tidegate_api::devices::DEVICES_PATH;
 use tidegate_base::clock::Clock;
 use tidegate_base::random::random_fraction;
 use tidegate_base::time::timestamps::format_ms;

@@ -14,11 +14,11 @@ use clap::Args;
 use hyper::{Method, StatusCode};
 use jiff::Timestamp;
 use serde_json::json;
-use tidegate_admin::api::import::readings::{
+use tidegate_api::import::readings::{
     ImportedValue, MAX_READINGS as BATCH_READINGS, READINGS_PATH, ReadingImport, ReadingImportResult,
 };
-use tidegate_admin::api::rules::{SITE_SETTINGS_PATH, SiteTimeZone};
-use tidegate_admin::api::storage::retention::{RETENTION_PATH, Retention};
+use tidegate_api::rules::{SITE_SETTINGS_PATH, SiteTimeZone};
+use tidegate_api::storage::retention::{RETENTION_PATH, Retention};
 use tidegate_base::text::text_encoding::read_spreadsheet_text;
 use tidegate_base::time::time_zones;
 use tidegate_base::time::timestamps::{DAY_MS, format_ms};
@@ -28,7 +28,8 @@ use tidegate_plugin::DeviceValue;
 use tidegate_rules::spec::ValueRef;
 
 use self::targets::{Target, parse_address};
-use crate::cli::client::{self, GatewayClient, decode, json_body};
+use crate::cli::client;
+use crate::cli::client::{GatewayClient, decode, json_body};
 use crate::cli::csv_options::CsvArgs;
 use crate::cli::terminal::{eprint, print, show_progress};
 

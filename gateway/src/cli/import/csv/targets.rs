@@ -7,14 +7,15 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, anyhow, bail};
 use hyper::StatusCode;
-use tidegate_admin::api::devices::{DEVICES_PATH, Device};
-use tidegate_admin::api::history_query::{HISTORY_PATH, HistoryResponse, ValueKind};
-use tidegate_admin::api::import::readings::check_value_name;
+use tidegate_api::devices::{DEVICES_PATH, Device};
+use tidegate_api::history_query::{HISTORY_PATH, HistoryResponse, ValueKind};
+use tidegate_api::import::readings::check_value_name;
 use tidegate_core::devices::address::split_value_address;
 use tidegate_csv::{CsvFile, Series, match_key};
 use tidegate_rules::spec::ValueRef;
 
-use crate::cli::client::{self, GatewayClient, decode, decode_all};
+use crate::cli::client;
+use crate::cli::client::{GatewayClient, decode, decode_all};
 
 /// What becomes of a series.
 pub(crate) enum Target {

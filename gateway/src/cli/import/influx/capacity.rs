@@ -1,9 +1,9 @@
 //! Says beforehand whether the gateway would keep what an import adds.
 
 use anyhow::{bail, ensure};
-use tidegate_admin::api::import::influx::{ImportSpace, PointImportLimits};
-use tidegate_admin::monitoring::status::format_bytes;
+use tidegate_base::text::format_bytes;
 use tidegate_base::time::timestamps::{DAY_MS, format_ms};
+use tidegate_influx::import::handlers::{ImportSpace, PointImportLimits};
 use tidegate_influx::import::sealed_bytes;
 
 use super::plan::SeriesPlan;

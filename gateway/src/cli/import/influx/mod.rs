@@ -19,10 +19,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use hyper::StatusCode;
 use jiff::Timestamp;
-use tidegate_admin::api::import::influx::{POINTS_PATH, PointImportLimits};
-use tidegate_admin::monitoring::status::format_bytes;
+use tidegate_base::text::format_bytes;
 use tidegate_base::time::timestamps::{DAY_MS, format_ms};
 use tidegate_influx::import::document::MAX_COPIES;
+use tidegate_influx::import::handlers::{POINTS_PATH, PointImportLimits};
 
 use self::journal::Journal;
 use self::options::{InfluxImportOptions, NS_PER_MS};

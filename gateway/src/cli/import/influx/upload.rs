@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use hyper::Method;
-use tidegate_admin::api::import::influx::POINTS_PATH;
 use tidegate_influx::import::document::{MAX_SERIES, PointImport, PointImportResult};
+use tidegate_influx::import::handlers::POINTS_PATH;
 use tokio::task::JoinHandle;
 
 use super::journal::{Journal, JournalEntry, SeriesProgress};

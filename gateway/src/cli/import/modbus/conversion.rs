@@ -8,6 +8,9 @@ use super::map::{Label, UniqueNames, UnitMap};
 use super::register::Register;
 use super::site_file::Connection;
 
+pub(super) const REGISTER_TABLE_ADVICE: &str =
+    "a table of registers needs no import: save it as CSV, and give it to `tidegate input create --map`";
+
 /// The limits of an input.
 const MAX_ENTRIES: usize = 12_000;
 const MAX_UNITS: usize = 1000;

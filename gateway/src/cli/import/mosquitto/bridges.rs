@@ -6,7 +6,7 @@
 use std::fs;
 
 use serde_json::{Value, json};
-use tidegate_admin::api::import::document::ImportedBridge;
+use tidegate_api::import::document::ImportedBridge;
 use tidegate_base::text::file_kind::ExpectedFile;
 use tidegate_broker::bridge::check_notification_topic;
 use tidegate_broker::is_reserved;

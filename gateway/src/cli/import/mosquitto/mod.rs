@@ -20,7 +20,7 @@ mod users;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use tidegate_admin::api::import::document::{ImportedBridge, ImportedMessage, ImportedUser};
+use tidegate_api::import::document::{ImportedBridge, ImportedMessage, ImportedUser};
 use tidegate_base::text::file_kind::{ExpectedFile, FileKind};
 
 use self::config::MosquittoConfig;

@@ -7,12 +7,13 @@
 //! Lengths are big-endian. Ids and times have the byte order of the machine, which is taken to be little-endian.
 
 use std::collections::HashSet;
-use std::io::{self, BufReader, ErrorKind, Read, Seek, Take};
+use std::io;
+use std::io::{BufReader, ErrorKind, Read, Seek, Take};
 use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use tidegate_admin::api::import::document::ImportedMessage;
+use tidegate_api::import::document::ImportedMessage;
 use tidegate_base::clock::Clock;
 
 use super::source::{Findings, describe_failure, open};

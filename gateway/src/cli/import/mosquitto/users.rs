@@ -7,14 +7,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use tidegate_admin::api::import::document::ImportedUser;
+use tidegate_api::import::document::ImportedUser;
 use tidegate_broker::{TopicPermissions, denied_filter};
 use tidegate_server::access::{ANONYMOUS_USER, UNKNOWN_USER, is_guest};
 
 use super::acl::AclFile;
 use super::config::MosquittoConfig;
 use super::listeners::{MosquittoListener, NamedFile};
-use super::passwords::{self, PasswordFile};
+use super::passwords;
+use super::passwords::PasswordFile;
 use super::source::{Findings, SourceLine, describe_failure, read_lines};
 
 /// A listener on which a user could log in, and the user's password and rights there.

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use metrics::{Counter, Gauge, counter, gauge};
 use sqlx::SqlitePool;
 use tidegate_base::clock::Clock;
 use tidegate_base::config::StoreConfig;
+use tidegate_base::telemetry::{Counter, Gauge};
 use tidegate_base::time::timestamps::DAY_MS;
 use tidegate_engine::writer::{BackgroundJobError, WriteError};
 use tidegate_store::{DatabaseSize, SpaceRequest};
@@ -17,6 +17,7 @@ use super::compaction::{CompactionProgress, Compactions};
 use super::pacing::{SpaceGauge, SpacePressure, Throttle};
 use super::pass::{Cutoff, Pass, PassRecords};
 use crate::history::lock::History;
+use crate::metrics;
 
 /// Younger measurements stay rows, unless their tenant is busy.
 const MIN_AGE_MS: i64 = DAY_MS;
@@ -48,9 +49,9 @@ impl SealingJob {
             clock,
             records: PassRecords::new(),
             kept_bytes: 0,
-            sealed: counter!("tidegate_measurements_sealed_total"),
-            failures: counter!("tidegate_sealing_failures_total"),
-            active: gauge!("tidegate_sealing_active"),
+            sealed: metrics::MEASUREMENTS_SEALED.with(&[]),
+            failures: metrics::SEALING_FAILURES.with(&[]),
+            active: metrics::SEALING_ACTIVE.with(&[]),
         }
     }
 

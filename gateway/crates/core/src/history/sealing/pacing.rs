@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use sqlx::SqlitePool;
 use tidegate_base::config::StoreConfig;
-use tidegate_base::telemetry::objects_stored;
+use tidegate_engine::metrics::OBJECTS_STORED;
 use tidegate_store::{DatabaseSize, StoreError};
 use tokio::time::Instant;
 
@@ -82,11 +82,11 @@ pub(super) struct Throttle {
 impl Throttle {
     pub(super) fn new() -> Self {
         let now = Instant::now();
-        Self { pass_started: now, step_started: now, sample: (now, objects_stored()) }
+        Self { pass_started: now, step_started: now, sample: (now, OBJECTS_STORED.total()) }
     }
 
     pub(super) async fn sleep(&mut self, pressure: SpacePressure) {
-        let stored = objects_stored();
+        let stored = OBJECTS_STORED.total();
         let (sampled_at, stored_before) = std::mem::replace(&mut self.sample, (Instant::now(), stored));
         let is_busy = (stored - stored_before) as f64 > BUSY_RATE * sampled_at.elapsed().as_secs_f64();
         let factor = sleep_factor(pressure, is_busy, self.pass_started.elapsed());

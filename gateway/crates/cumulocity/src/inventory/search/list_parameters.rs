@@ -6,16 +6,13 @@ use std::sync::Arc;
 use tidegate_base::json::InvalidInput;
 use tidegate_core::devices::hierarchy::InventoryIndex;
 use tidegate_core::devices::relation::{LinkKind, LinkSide, Relation};
-use tidegate_core::fields::parse_id;
+use tidegate_core::fields::{parse_id, parse_ids};
 use tidegate_core::parameters::{QueryParameters, flag, parameter};
 
 use super::full_text::SearchTerms;
 use super::property::{Property, PropertyValue};
 use super::query_language::{Comparison, Expression, InventoryQuery, SortOrder};
 use crate::device_data::list_parameters::text_parameter;
-
-/// Maximum number of ids in the `ids` parameter.
-const MAX_IDS: usize = 2000;
 
 /// Selects and orders managed objects of a tenant.
 #[derive(Clone, Debug, Default)]
@@ -29,11 +26,6 @@ pub(crate) struct InventoryFilter {
 }
 
 impl InventoryFilter {
-    /// Selects all objects, newest first.
-    #[must_use]
-    pub(crate) fn newest_first() -> Self {
-        Self { order: vec![SortOrder { property: Property::Id, descending: true }], ..Self::default() }
-    }
 
     /// Parses the parameters. The first of a repeated parameter wins, and unknown parameters are ignored. As in
     /// Cumulocity, a query combines only with `text` and `onlyRoots`.
@@ -95,21 +87,6 @@ impl InventoryFilter {
     }
 }
 
-/// Parses comma-separated ids.
-pub fn parse_ids(text: &str) -> Result<BTreeSet<u64>, InvalidInput> {
-    let mut ids = BTreeSet::new();
-    for id in text.split(',') {
-        ids.insert(
-            parse_id(id.trim())
-                .ok_or_else(|| InvalidInput::new("ids", "must be ids of decimal digits, separated by commas"))?,
-        );
-        if ids.len() > MAX_IDS {
-            return Err(InvalidInput::new("ids", format!("has more than {MAX_IDS} ids")));
-        }
-    }
-    Ok(ids)
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
@@ -118,7 +95,7 @@ mod tests {
 
     #[test]
     fn invalid_parameters_are_named() {
-        let ids = (0..=MAX_IDS).map(|id| id.to_string()).collect::<Vec<_>>().join(",");
+        let ids = (0..=tidegate_core::fields::MAX_IDS).map(|id| id.to_string()).collect::<Vec<_>>().join(",");
         for (query, reason) in [
             ("ids=1,x", "ids: must be ids of decimal digits, separated by commas"),
             (&format!("ids={ids}"), "ids: has more than 2000 ids"),

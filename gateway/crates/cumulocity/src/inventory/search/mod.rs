@@ -10,4 +10,3 @@ pub(crate) mod wildcard;
 
 pub(crate) use self::list::{count, list};
 pub(crate) use self::list_parameters::InventoryFilter;
-pub use self::list_parameters::parse_ids;

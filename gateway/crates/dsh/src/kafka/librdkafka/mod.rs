@@ -27,6 +27,7 @@ use super::client::{
     ClientError, ClientErrorKind, FetchedBatch, KafkaClient, OutgoingRecord, ProducerKind, TopicSettings,
 };
 use super::properties::{self, Properties};
+use crate::settings::KafkaConfig;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Limits on concurrent queries and admin requests. Each takes a thread, and an admin request also takes a client.
@@ -68,7 +69,8 @@ impl Librdkafka {
     pub(super) fn new(config: &Config) -> anyhow::Result<Self> {
         // Keeps OpenSSL from freeing its state at exit, while librdkafka's threads still use it.
         openssl_sys::init();
-        let properties = properties::from_config(&config.kafka)?;
+        let settings = config.section::<KafkaConfig>();
+        let properties = properties::from_config(settings)?;
         let consumer_config = client_config(&consumer::PROPERTIES, &properties);
         let consumer: Arc<BaseConsumer<_>> =
             Arc::new(consumer_config.create_with_context(LastErrors::default()).map_err(explain_startup_error)?);
@@ -89,7 +91,7 @@ impl Librdkafka {
             output_producer: RecordProducer::new(producer_config(config.push.timeout_seconds * 1000, true)),
             stream_output_producer: RecordProducer::new(producer_config(config.push.timeout_seconds * 1000, false)),
             admin_config: client_config(&[], &properties),
-            replication_factor: Some(config.kafka.replication_factor.into()).filter(|count| *count > 0).unwrap_or(-1),
+            replication_factor: Some(settings.replication_factor.into()).filter(|count| *count > 0).unwrap_or(-1),
             query_permits: Semaphore::new(MAX_QUERIES),
             admin_permits: Semaphore::new(MAX_ADMIN_REQUESTS),
         })

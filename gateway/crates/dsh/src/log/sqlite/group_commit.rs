@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use tidegate_base::process::fault_points;
-use tidegate_base::telemetry::{RefusalReason, RefusedPublication, counters};
+use tidegate_base::telemetry::{RefusalReason, RefusedPublication};
 use tidegate_engine::writer::{Change, DEFERRED_LEAD_TIME, WriteError};
 use tidegate_store::{Statement, Value};
 use tokio::select;
@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use super::replication::Replication;
 use super::{QueuedRecord, RecordSource, SharedLogState};
 use crate::log::record::LogMark;
+use crate::metrics;
 
 /// Soft limit on the records in one commit. A batch from `append_all` is never split.
 pub(super) const MAX_COMMIT_RECORDS: usize = 1024;
@@ -201,7 +202,7 @@ impl SharedLogState {
     /// Handles a successful commit: forwards the publications and resolves the receipts.
     fn finish_commit(&self, Commit { records, spool_growth, .. }: Commit) {
         fault_points::point("records-written");
-        counters().records_stored.increment(records.len() as u64);
+        metrics::STREAM_RECORDS.increment(records.len() as u64);
         let mut pending_checkpoint = self.pending_checkpoint();
         for record in &records {
             let QueuedRecord { log, partition, offset, seq, envelopes, publication, .. } = record;

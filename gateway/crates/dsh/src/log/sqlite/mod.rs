@@ -55,7 +55,6 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use sqlx::SqlitePool;
 use tidegate_base::clock::Clock;
 use tidegate_base::fast_hash::FastHashMap;
-use tidegate_base::telemetry::invalid_records;
 use tidegate_engine::writer::{BackgroundJobError, Writer};
 use tidegate_store::{Statement, StoreError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -68,6 +67,7 @@ use super::{
     AppendReceipt, BatchAppendError, CommitSignal, PendingAppend, PublicationSink, ReceiptSender, RecordAppendError,
     RecordLog, SearchQuery, SearchResult,
 };
+use crate::metrics;
 
 /// The number of low bits of a record id that hold the offset.
 const OFFSET_BITS: u32 = 40;
@@ -468,7 +468,7 @@ fn queue_kib(entry: &RecordEntry) -> usize {
 
 fn count_fault(entry: &RecordEntry) {
     if let Err(fault) = &entry.decoded {
-        invalid_records(fault.reason()).increment(1);
+        metrics::STREAM_RECORDS_INVALID.of(fault.reason()).increment(1);
     }
 }
 

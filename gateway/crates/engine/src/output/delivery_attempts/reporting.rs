@@ -4,13 +4,14 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use tidegate_base::random::random_fraction;
-use tidegate_base::telemetry::{LogThrottle, push_requests};
+use tidegate_base::telemetry::LogThrottle;
 use tidegate_client::endpoint::RemoteEndpoint;
 use tidegate_client::failure::{ClientFailure, without_response_body};
 use tokio::time::Instant;
 
 use super::OutputSender;
 use crate::backlog::TopicKey;
+use crate::metrics;
 use crate::output::transport::DeliveryOptions;
 
 /// Rate limit for log lines about endpoints that start failing or recover.
@@ -26,7 +27,7 @@ impl OutputSender<'_> {
             self.log_throttled(options, |TopicKey { tenant, name, non_persistent }, consumer, endpoint, suppressed| {
                 tracing::info!(
                     %tenant, topic = name, non_persistent, consumer, %endpoint, failures, suppressed,
-                    "push delivery recovered"
+                    "delivery recovered"
                 );
             });
         }
@@ -40,7 +41,7 @@ impl OutputSender<'_> {
                 let reason = without_response_body(&failure.reason);
                 tracing::warn!(
                     %tenant, topic = name, non_persistent, consumer, %endpoint, reason, suppressed,
-                    "push delivery is failing"
+                    "delivery is failing"
                 );
             });
         }
@@ -63,5 +64,7 @@ impl OutputSender<'_> {
 }
 
 pub(super) fn count_request(outcome: &Result<(), ClientFailure>) {
-    push_requests(outcome.as_ref().map_or_else(|failure| failure.kind.label(), |()| "delivered")).increment(1);
+    metrics::PUSH_REQUESTS
+        .of(outcome.as_ref().map_or_else(|failure| failure.kind.label(), |()| "delivered"))
+        .increment(1);
 }

@@ -36,9 +36,6 @@ use super::placeholders::DeviceLookup;
 use super::skips::SkipReason;
 use super::transport::{BatchTransport, OutgoingMessage};
 
-/// This format is a kind of output, with its own fields.
-pub const HOME_ASSISTANT: &str = "homeassistant";
-
 static FORMATS: LazyLock<Vec<RegisteredFormat>> = LazyLock::new(|| {
     vec![
         RegisteredFormat::new::<default::DefaultFormat>(),
@@ -176,9 +173,9 @@ impl RegisteredFormat {
     }
 }
 
-/// The values of the field `format`.
-pub fn names() -> impl Iterator<Item = &'static str> {
-    FORMATS.iter().filter_map(|format| format.name).chain([HOME_ASSISTANT])
+/// The names of the built-in formats.
+pub(super) fn names() -> impl Iterator<Item = &'static str> {
+    FORMATS.iter().filter_map(|format| format.name)
 }
 
 /// For a kind of output that sends no messages.
@@ -191,11 +188,19 @@ pub(super) fn has_field(name: &str) -> bool {
     FORMATS.iter().any(|format| format.has_field(name))
 }
 
-/// Parses the format of a target. `fields` are those of the JSON text `object`.
-pub(super) fn parse(object: &str, fields: &JsonFields<'_>, is_http: bool) -> Result<Arc<dyn Format>, InvalidInput> {
+/// Parses the format of a target. `fields` are those of the JSON text `object`. An error lists `all_names`.
+pub(super) fn parse(
+    object: &str,
+    fields: &JsonFields<'_>,
+    is_http: bool,
+    all_names: &[&str],
+) -> Result<Arc<dyn Format>, InvalidInput> {
     let name = fields.get("format").map(|raw| json::string(raw, "format")).transpose()?;
     let Some(format) = FORMATS.iter().find(|format| format.name == name.as_deref()) else {
-        return Err(InvalidInput::new("format", format!("must be {}, or be left out", join_with_or(names()))));
+        return Err(InvalidInput::new(
+            "format",
+            format!("must be {}, or be left out", join_with_or(all_names.iter().copied())),
+        ));
     };
     if format.needs_http && !is_http {
         let reason = format!("{} needs a URI that begins with https:// or http://", name.unwrap_or_default());

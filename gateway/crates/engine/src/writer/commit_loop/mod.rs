@@ -10,7 +10,6 @@ use std::time::Duration;
 use tidegate_base::clock::Clock;
 use tidegate_base::process::cpu_clock::thread_cpu_time;
 use tidegate_base::process::fault_points;
-use tidegate_base::telemetry::{commits_failed, counters};
 use tidegate_store::{Statement, StoreError, Transaction, WriteConnection, WriteEffect};
 use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::Instant;
@@ -27,6 +26,7 @@ use crate::backlog::{
     AttachRequest, ConsumerConnection, FullTopics, Ledger, QuotaExceeded, StageError, StagedBatch, Topic,
 };
 use crate::losses::Losses;
+use crate::metrics;
 use crate::store_admission::StoreAdmission;
 use crate::subscription_state::{StatePool, StateTransaction, TransactionKind};
 
@@ -330,7 +330,7 @@ impl CommitLoop {
                 Ok(())
             }
             Err(error) => {
-                commits_failed(to_write_error(&error).reason()).increment(1);
+                metrics::COMMIT_FAILURES.of(to_write_error(&error).reason()).increment(1);
                 self.record_failure(&error);
                 state_commit.roll_back();
                 self.losses.roll_back(loss_commit);
@@ -473,13 +473,12 @@ impl CommitItem {
 
 /// Records the metrics of a commit.
 pub(super) fn count_commit(transaction: &Transaction, commands: usize, duration: Duration) {
-    let metrics = counters();
-    metrics.commit_seconds.record(duration);
-    metrics.commit_commands.record(commands as f64);
+    metrics::COMMIT_SECONDS.record(duration.as_secs_f64());
+    metrics::COMMIT_COMMANDS.record(commands as f64);
     // A held message counts as appended when it is released.
     let appended = transaction.messages.iter().filter(|message| message.held.is_none());
-    metrics.messages_appended.increment(appended.count() as u64);
-    metrics.objects_stored.increment((transaction.measurements.len() + transaction.events.len()) as u64);
+    metrics::MESSAGES_APPENDED.increment(appended.count() as u64);
+    metrics::OBJECTS_STORED.increment((transaction.measurements.len() + transaction.events.len()) as u64);
 }
 
 pub(super) fn to_write_error(error: &StoreError) -> WriteError {

@@ -26,7 +26,7 @@ use crate::sites::SiteRequest;
 const MAX_ECHO_CHARS: usize = 200;
 
 /// Answers a request of a site. The caller may drop the future when the site disconnects, and should.
-pub fn handle_request(centre: Arc<Centre>, request: Request) -> BoxFuture<'static, Result<Response, ApiError>> {
+pub(crate) fn handle_request(centre: Arc<Centre>, request: Request) -> BoxFuture<'static, Result<Response, ApiError>> {
     Box::pin(receive(centre, request))
 }
 

@@ -11,5 +11,5 @@ mod profiles;
 mod repeats;
 mod state;
 
-pub use self::handler::handle_request;
-pub use self::state::Centre;
+pub(crate) use self::handler::handle_request;
+pub(crate) use self::state::Centre;

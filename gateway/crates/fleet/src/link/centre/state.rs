@@ -18,7 +18,7 @@ use crate::rollouts::Rollouts;
 use crate::sites::{Site, Sites};
 
 /// The central end of all links.
-pub struct Centre {
+pub(crate) struct Centre {
     pub(super) sites: Arc<Sites>,
     pub(super) rollouts: Arc<Rollouts>,
     /// Ends the polls, which would otherwise delay a shutdown.
@@ -84,12 +84,12 @@ impl Epoch {
 
 impl Centre {
     /// `closing` must be cancelled when the listeners begin to stop.
-    pub fn new(sites: Arc<Sites>, rollouts: Arc<Rollouts>, closing: CancellationToken) -> Arc<Self> {
+    pub(crate) fn new(sites: Arc<Sites>, rollouts: Arc<Rollouts>, closing: CancellationToken) -> Arc<Self> {
         Arc::new(Self { sites, rollouts, closing, links: Mutex::default() })
     }
 
     /// Tells sites of acknowledged and deleted alarms and of roll-outs, until the listeners stop.
-    pub async fn announce_updates(self: Arc<Self>) {
+    pub(crate) async fn announce_updates(self: Arc<Self>) {
         let mut rollouts = self.rollouts.changed.subscribe();
         self.sites.wait_for_first_site().await;
         let mut alarms = self.sites.app.alarm_changes.subscribe();

@@ -26,12 +26,12 @@ use tidegate_engine::output::transport::{BatchTransport, OutgoingMessage};
 use tidegate_input::Inputs;
 use tidegate_input::command::Commands;
 
-pub use self::reports::{DownloadError, LinkHandle};
+pub(crate) use self::reports::{DownloadError, LinkHandle};
 use self::state::SiteLink;
 use crate::sites::Sites;
 
 /// Creates the transports of links. Its references are weak, because the application owns it.
-pub struct SiteLinks {
+pub(crate) struct SiteLinks {
     sites: Weak<Sites>,
     inputs: Weak<Inputs>,
     commands: Weak<Commands>,
@@ -57,7 +57,7 @@ impl Drop for RunGuard<'_> {
 
 impl SiteLinks {
     /// `sites` provides the application and its report.
-    pub fn new(sites: &Arc<Sites>, inputs: &Arc<Inputs>, commands: &Arc<Commands>) -> Arc<Self> {
+    pub(crate) fn new(sites: &Arc<Sites>, inputs: &Arc<Inputs>, commands: &Arc<Commands>) -> Arc<Self> {
         Arc::new(Self {
             sites: Arc::downgrade(sites),
             inputs: Arc::downgrade(inputs),
@@ -67,7 +67,7 @@ impl SiteLinks {
     }
 
     /// The link of an output, unless that is paused or has another format.
-    pub fn get(&self, output: u64) -> Option<LinkHandle> {
+    pub(crate) fn get(&self, output: u64) -> Option<LinkHandle> {
         self.running.lock().get(&output)?.upgrade().map(LinkHandle)
     }
 }

@@ -74,21 +74,21 @@ impl SiteLink {
 
 /// A running link, for the code that applies revisions. It stops working when its output is edited.
 #[derive(Clone)]
-pub struct LinkHandle(pub(super) Arc<SiteLink>);
+pub(crate) struct LinkHandle(pub(super) Arc<SiteLink>);
 
 impl LinkHandle {
     /// The revision that the centre offers.
-    pub fn offer(&self) -> Option<RevisionOffer> {
+    pub(crate) fn offer(&self) -> Option<RevisionOffer> {
         self.0.offer.lock().clone().flatten()
     }
 
     /// Whether the centre has answered a report, so that the offer is known.
-    pub fn has_reported(&self) -> bool {
+    pub(crate) fn has_reported(&self) -> bool {
         self.0.offer.lock().is_some()
     }
 
     /// Says why the centre does not answer, unless it does.
-    pub fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), String> {
         if self.0.epoch.borrow().is_some() {
             return Ok(());
         }
@@ -96,12 +96,12 @@ impl LinkHandle {
     }
 
     /// Sends the report now, if it has changed.
-    pub fn report_now(&self) {
+    pub(crate) fn report_now(&self) {
         self.0.report_requested.notify_one();
     }
 
     /// Downloads what is missing of a file of the offered revision, and returns the whole file.
-    pub async fn download(&self, digest: &str, max_bytes: usize) -> Result<Vec<u8>, DownloadError> {
+    pub(crate) async fn download(&self, digest: &str, max_bytes: usize) -> Result<Vec<u8>, DownloadError> {
         let SiteLink { app, client, .. } = &*self.0;
         let files = RevisionFiles::Received;
         let stored =
@@ -131,7 +131,7 @@ impl LinkHandle {
 }
 
 /// Why a download has not ended.
-pub enum DownloadError {
+pub(crate) enum DownloadError {
     /// The link has failed, so the next attempt may come soon.
     Link(String),
     /// The site cannot take the file.

@@ -16,6 +16,7 @@ use super::index::{MAX_SERIES_PER_DEVICE, OmittedSites, OwnIndex};
 use super::sites::{is_of_sites, usage_by_site};
 use crate::catalog::CatalogLimits;
 use crate::query::reader::{QueryReader, STEP_TIME, StepError};
+use crate::settings::InfluxConfig;
 
 /// Ids are committed out of order. So this many are read again after a restart, as are events and alarms of this age.
 const UNSETTLED_IDS: i64 = 1 << 16;
@@ -51,7 +52,7 @@ impl OwnIndexer {
         Self {
             tenant: tenant.clone(),
             watch: app.long_reads.watch_inserts(),
-            max_bytes: CatalogLimits::of_tenant(&app.config.influx, tenant).bytes(),
+            max_bytes: CatalogLimits::of_tenant(app.config.section::<InfluxConfig>(), tenant).bytes(),
             next_row_id: Some(index.max_row_id.max(index.max_sealed_id) - UNSETTLED_IDS),
             first_missed_id: None,
             unsaved_rows: 0,

@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::json::MAX_NAME_CHARS;
 use tidegate_core::error::ApiError;
+use tidegate_engine::output::kinds::UsedItem;
 use tidegate_server::access::Principal;
 
 use self::reader::StreamReader;
@@ -30,18 +31,21 @@ impl InputSource for NamedStream {
     }
 
     fn start_position(&self, context: &InputContext, principal: &Principal) -> Result<Option<String>, ApiError> {
-        Ok(Some(context.streams.end_position(principal, &self.0)?.to_row()))
+        let streams =
+            context.streams.as_ref().ok_or_else(|| ApiError::unprocessable("This gateway has no streams."))?;
+        Ok(Some(streams.end_position(principal, &self.0)?.to_row()))
     }
 
     fn reader(
         &self,
         ReaderContext { context, queue, filter, stop, .. }: ReaderContext,
     ) -> Option<BoxFuture<'static, ()>> {
-        Some(Box::pin(StreamReader { context, queue, name: self.0.clone(), filter, stop }.run()))
+        let streams = context.streams.clone()?;
+        Some(Box::pin(StreamReader { context, streams, queue, name: self.0.clone(), filter, stop }.run()))
     }
 
-    fn stream_name(&self) -> Option<&str> {
-        Some(&self.0)
+    fn used_item(&self) -> Option<UsedItem<'_>> {
+        Some(UsedItem { section: "streams", name: &self.0 })
     }
 
     fn summary(&self) -> String {

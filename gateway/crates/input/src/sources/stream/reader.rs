@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::context::InputContext;
 use crate::queue::{AppendError, InputQueue};
-use crate::sources::stream_source::{StreamBatch, StreamPosition, StreamReadError, StreamReadRequest};
+use crate::sources::stream_source::{StreamBatch, StreamPosition, StreamReadError, StreamReadRequest, StreamSource};
 
 /// The delay after an error, and while the input is full.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -31,6 +31,7 @@ struct StreamProgress {
 /// The task that follows a stream.
 pub(super) struct StreamReader {
     pub(super) context: Arc<InputContext>,
+    pub(super) streams: Arc<dyn StreamSource>,
     pub(super) queue: Arc<InputQueue>,
     /// The name of the stream.
     pub(super) name: String,
@@ -70,7 +71,7 @@ impl StreamReader {
             filter_tree: filter,
             default_client_id: &self.queue.name,
         };
-        let StreamBatch { messages, end, has_more, changed } = self.context.streams.read(request).await?;
+        let StreamBatch { messages, end, has_more, changed } = self.streams.read(request).await?;
         if messages.is_empty() {
             progress.read = end;
             if progress.stored_at.elapsed() >= CHECK_INTERVAL {

@@ -1,4 +1,4 @@
-//! Inputs that receive HTTP requests. `tidegate_admin::api::webhooks` has the route, and appends to their queues.
+//! Inputs that receive HTTP requests. `tidegate_api::webhooks` has the route, and appends to their queues.
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::digest::{SHA256, digest};

@@ -9,7 +9,9 @@ use std::time::Instant;
 use lru::LruCache;
 use parking_lot::Mutex;
 use tidegate_base::message::Tenant;
-use tidegate_base::telemetry::{LogThrottle, connections_limited};
+use tidegate_base::telemetry::LogThrottle;
+
+use crate::metrics;
 
 /// The least recent offender is forgotten first.
 const MAX_OFFENDERS: NonZeroUsize = NonZeroUsize::new(64).expect("not zero");
@@ -106,7 +108,7 @@ pub struct Offender {
 /// Counts a connection of `owner` that was closed or refused.
 pub(super) fn record_offender(owner: ConnectionOwner, limit: ConnectionLimit) {
     let now = Instant::now();
-    connections_limited(limit.as_str()).increment(1);
+    metrics::CONNECTIONS_LIMITED.of(limit.as_str()).increment(1);
     if let Some(suppressed) = LOG_THROTTLE.try_pass(now) {
         tracing::warn!(%owner, reason = limit.description(), suppressed, "a connection was closed at a limit");
     }

@@ -31,7 +31,7 @@ pub(super) struct LineReader {
 impl LineReader {
     pub(super) fn new(mut input: Box<dyn Read>) -> anyhow::Result<Self> {
         let mut magic = Vec::new();
-        input.by_ref().take(2).read_to_end(&mut magic)?;
+        input.by_ref().take(3).read_to_end(&mut magic)?;
         let is_gzip = FileKind::of(&magic) == Some(FileKind::Gzip);
         input = Box::new(io::Cursor::new(magic).chain(input));
         if is_gzip {

@@ -31,8 +31,10 @@ pub(super) fn check(start: &[u8]) -> anyhow::Result<()> {
 /// The description and the remedy for the kinds that need other words than those of [`ExpectedFile`].
 fn recognize(start: &[u8], kind: Option<FileKind>) -> Option<(&'static str, &'static str)> {
     let first_line = data_lines(start).next().unwrap_or_default();
-    // Version 2's CSV has comments with the types, and then a header whose first column has no name.
-    let is_csv = kind == Some(FileKind::Csv) || first_line.starts_with(b",result,") || start.starts_with(b"#datatype");
+    // Unlike a point, a header has no `=` and no space.
+    let is_header = first_line.contains(&b',') && !first_line.contains(&b'=') && !first_line.contains(&b' ');
+    // Version 2's CSV starts with comments that have the types.
+    let is_csv = (kind.is_none() && is_header) || start.starts_with(b"#datatype");
     Some(match (kind, start) {
         (Some(FileKind::Tar), _) if contains(start, b".tsm\0") => ("a shard of an InfluxDB backup", RESTORE_BACKUP),
         (Some(FileKind::Json), _) if contains(start, b"\"fileName\"") => {

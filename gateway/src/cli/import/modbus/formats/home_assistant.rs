@@ -3,7 +3,7 @@
 use anyhow::{Context as _, anyhow, bail, ensure};
 use serde_json::Value;
 
-use crate::cli::import::modbus::conversion::{Conversion, UnitKey};
+use crate::cli::import::modbus::conversion::{Conversion, REGISTER_TABLE_ADVICE, UnitKey};
 use crate::cli::import::modbus::fields::{
     check_known, check_unambiguous, first_of, integer, list, number, shorten, text, to_integer, unsupported, words,
 };
@@ -38,6 +38,8 @@ pub(super) fn convert(root: Value, loader: &mut YamlLoader) -> anyhow::Result<Co
 /// Returns the contents of each `modbus:`, with their includes loaded.
 fn find_sections(mut root: Value, loader: &mut YamlLoader) -> anyhow::Result<Vec<Value>> {
     let is_hub = |value: &Value| PLATFORMS.iter().any(|platform| value.get(platform).is_some());
+    // YAML reads the rows of a CSV file as one text.
+    ensure!(!root.is_string(), "the file is not a configuration; {REGISTER_TABLE_ADVICE}");
     let mut sections = take_sections(&mut root);
     if let Some(core) = root.get_mut("homeassistant") {
         loader.resolve(core)?;

@@ -10,19 +10,20 @@ use anyhow::ensure;
 use tidegate_base::text::file_kind::{ExpectedFile, FileKind};
 use tidegate_base::text::text_encoding::{MAX_FILE_BYTES, read_text};
 
-use super::conversion::Conversion;
+use super::conversion::{Conversion, REGISTER_TABLE_ADVICE};
 use super::yaml::YamlLoader;
 
 const CONFIGURATION_FILE: ExpectedFile = ExpectedFile {
     name: "a configuration of Home Assistant, Solarman or Telegraf",
-    accepts: &[FileKind::Yaml, FileKind::Json, FileKind::Toml, FileKind::Empty],
-    advice: "a table of registers needs no import: save it as CSV, and give it to `tidegate input create --map`",
+    accepts: &[FileKind::Json, FileKind::Empty],
+    advice: REGISTER_TABLE_ADVICE,
 };
 const NO_VARIANTS: &str = "--variant is only for Solarman profiles";
 
 pub(super) fn convert(path: &Path, variant: Option<u8>) -> anyhow::Result<Conversion> {
     let text = read_text(path, MAX_FILE_BYTES, &CONFIGURATION_FILE)?;
-    if telegraf::is_configuration(&text) || FileKind::of(text.as_bytes()) == Some(FileKind::Toml) {
+    let is_toml = text.parse::<toml::Table>().is_ok_and(|table| !table.is_empty());
+    if is_toml || telegraf::is_configuration(&text) {
         ensure!(variant.is_none(), NO_VARIANTS);
         return telegraf::convert(&text);
     }

@@ -21,7 +21,7 @@ use tidegate_client::http::uri::parse_uri;
 
 use self::batch::{BatchEncoding, BatchFields};
 use self::transport::{HttpBatchTransport, HttpTransport};
-use super::{Destination, KindConfig};
+use super::destination::Destination;
 use crate::output::formats::{Format, HttpContext};
 use crate::output::placeholders::{Template, TemplateKind};
 use crate::output::services::{OutputServices, TransportContext};
@@ -63,10 +63,8 @@ pub(super) struct HttpConfig {
     shared: SharedFields,
 }
 
-impl KindConfig for HttpConfig {
-    const SCHEMES: &'static [&'static str] = &["https://", "http://"];
-
-    fn build(self, format: &Arc<dyn Format>) -> Result<Arc<dyn Destination>, InvalidInput> {
+impl HttpConfig {
+    pub(super) fn build(self, format: &Arc<dyn Format>) -> Result<Arc<dyn Destination>, InvalidInput> {
         let uri = parse_uri(&self.uri)?;
         Ok(Arc::new(HttpDestination {
             connection: self.connection.to_options(&RemoteEndpoint::from_uri(&uri))?,
@@ -78,9 +76,7 @@ impl KindConfig for HttpConfig {
             config: self,
         }))
     }
-}
 
-impl HttpConfig {
     fn uri_with_token(&self, format: &dyn Format) -> Result<Uri, InvalidInput> {
         if self.token.is_some() && format.is_uplink() {
             return Err(InvalidInput::new("token", "is not available for the format cumulocity"));

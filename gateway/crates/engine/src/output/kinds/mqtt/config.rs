@@ -13,8 +13,7 @@ use tidegate_client::field_checks::default_qos;
 use tidegate_client::mqtt::broker_uri::{BrokerProtocolVersion, MqttAddress};
 use tidegate_client::mqtt::login_options::LoginFields;
 
-use crate::output::formats::Format;
-use crate::output::kinds::{Destination, KindConfig};
+use crate::output::kinds::destination::{Destination, KindConfig, KindSelector};
 use crate::output::placeholders::{Template, TemplateKind};
 use crate::output::services::{OutputServices, TransportContext};
 use crate::output::shared_fields::{InFlightLimit, SharedFields};
@@ -57,9 +56,9 @@ pub(crate) struct MqttConfig {
 }
 
 impl KindConfig for MqttConfig {
-    const SCHEMES: &'static [&'static str] = &["mqtt://", "mqtts://"];
+    const SELECTOR: KindSelector = KindSelector::Schemes(&["mqtt://", "mqtts://"]);
 
-    fn build(self, _format: &Arc<dyn Format>) -> Result<Arc<dyn Destination>, InvalidInput> {
+    fn build(self) -> Result<Arc<dyn Destination>, InvalidInput> {
         let address = self.to_address()?;
         Ok(Arc::new(MqttDestination { config: self, address }))
     }

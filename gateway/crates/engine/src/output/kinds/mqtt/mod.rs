@@ -134,7 +134,7 @@ impl BrokerPool {
         let lock = client_ids.get(login);
         let publisher = BrokerPublisher::new(Arc::new(login.clone()), connector.clone(), *timeout, *max_backoff, lock);
         let (queue, requests) = unbounded_channel();
-        tasks.spawn(supervised("MQTT push connection", publisher.run(requests)));
+        tasks.spawn(supervised("MQTT output connection", publisher.run(requests)));
         queue
     }
 }

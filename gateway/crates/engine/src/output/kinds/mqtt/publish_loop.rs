@@ -168,7 +168,7 @@ impl BrokerPublisher {
     async fn lock_client_id(&self) -> Result<Option<MutexGuard<'_, ()>>, ClientFailure> {
         let Some(lock) = &self.client_id_lock else { return Ok(None) };
         timeout(CLIENT_ID_TIMEOUT, lock.lock()).await.map(Some).map_err(|_| {
-            let reason = "another push consumer is connected with this clientId; give both the same login and \
+            let reason = "another output is connected with this clientId; give both the same login and \
                           connection options, or different ids";
             ClientFailure::new(ClientFailureKind::Unavailable, reason)
         })
