@@ -36,7 +36,7 @@ mod tests {
     use tidegate_base::telemetry::render_snapshot;
 
     use super::*;
-    use crate::kafka::StreamStatus;
+    use crate::kafka::status::StreamStatus;
 
     #[test]
     fn kafka_gauges_follow_the_status() {

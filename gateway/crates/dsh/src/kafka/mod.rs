@@ -19,7 +19,7 @@ mod position;
 pub(crate) mod properties;
 mod receiving;
 mod sending;
-mod status;
+pub(crate) mod status;
 mod topics;
 
 use std::collections::{BTreeMap, HashMap};

@@ -99,7 +99,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::kafka::StreamStatus;
+    use crate::kafka::status::StreamStatus;
 
     fn stream(name: &str, spool_records: u64, spool_bytes: usize, lag: u64) -> StreamStatus {
         StreamStatus { name: name.into(), spool_records, spool_bytes, lag, problems: Vec::new(), dropped: Vec::new() }

@@ -42,7 +42,7 @@ pub(super) async fn open(
     let current_values = current_values.with_context(|| unusable(data_dir))?;
     let backups =
         Backups::load(data_dir, &config.backup, installation.clone(), find_references, store.writer.live_values().0);
-    let mut restore_check =
+    let restore_check =
         RestoreCheck::run(&store.readers, installation, clock).await.with_context(|| unusable(data_dir))?;
     restore_check.keep_restored_data(config);
 
