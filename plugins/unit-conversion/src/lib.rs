@@ -92,7 +92,8 @@ impl UnitConversion {
     /// Fails if the result overflows an `f64`.
     pub fn apply(&self, body: &str) -> Result<Option<String>, String> {
         let Some(series) = find::by_pointer(body, &self.series).and_then(find::fields) else { return Ok(None) };
-        let old_unit = series.get("unit").copied();
+        // An NGSI-LD property has its unit in `unitCode`.
+        let old_unit = series.get("unit").or(series.get("unitCode")).copied();
         let source: Option<String> = old_unit.and_then(|unit| serde_json::from_str(unit.get()).ok());
         let convert = |name| series.get(name).map_or(Ok(None), |old| self.convert_field(old, source.as_deref()));
         let Some((old, new)) = convert("value")? else { return Ok(None) };

@@ -24,12 +24,16 @@ impl Feature for MaintenanceFeature {
         Box::pin(ready(Ok(())))
     }
 
+    /// Inputs already run, and a full store must free space for the site file.
+    fn connect(&self, app: &Arc<Gateway>) {
+        app.spawn("eviction", Eviction::new(app.clone()).run(app.stopping.clone()));
+    }
+
     fn spawn_jobs(&self, app: &Arc<Gateway>) {
         let sealing = SealingJob::new(app.history.clone(), app.store.clone(), &app.config.store, app.clock.clone());
         let sealing = sealing.run(Compactions::clone(app.state::<Compactions>()));
         app.spawn("sealing", app.stopping.clone().run_until_cancelled_owned(sealing));
         app.spawn("retention", RetentionTask::new(app).run(app.core.clone()));
-        app.spawn("eviction", Eviction::new(app.clone()).run(app.stopping.clone()));
         app.spawn("tenant removal", TenantCleanup::new(app).run(app.stopping.clone()));
         app.spawn("file cleanup", app.binaries.clone().run_cleanup(app.stopping.clone()));
         app.spawn("store growth", record_growth(app.core.clone()));

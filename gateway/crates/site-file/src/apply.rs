@@ -21,7 +21,7 @@ use tidegate_rules::runtime::SecuredTargets;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 
-use super::hash::record_file;
+use super::hash::{counts_for_hash, record_file};
 use super::item_records::{DescribedItems, ItemRecords, described_items};
 use super::journal::{ApplyOptions, JournalEntry, PlanSize};
 use super::occasion::Occasion;
@@ -311,8 +311,9 @@ impl<'a> Plan<'a> {
         // Operators are users of the default tenant. Other users must not hide a problem of the gateway.
         if caller.principal.allows(Role::TidegateOperator) {
             *app.state::<SiteFiles>().startup_error.lock() = None;
+            let has_other_items = report.not_in_file.iter().any(|item| counts_for_hash(app, item.kind));
             if let Some(hash) = options.file_hash
-                && let Err(error) = record_file(app, hash, !report.not_in_file.is_empty()).await
+                && let Err(error) = record_file(app, hash, has_other_items).await
             {
                 tracing::warn!(%error, "cannot record the hash of the site file");
             }
@@ -351,10 +352,10 @@ async fn plan(
     inputs::prune(planner).await?;
     outputs::prune(planner);
     subscriptions::prune(planner).await?;
+    feature_sections::prune(planner, undescribed_of_features);
     tables::prune(planner, undescribed_tables);
     tables::check_kept_tables(planner);
     topics::plan_and_prune(planner, topic_items);
-    feature_sections::prune(planner, undescribed_of_features);
     plugins::prune(planner, &catalog);
     Ok(())
 }

@@ -3,6 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
+use tidegate_core::subscriptions::subscription_changes::PreparedUpdate;
+use tidegate_engine::routing_table::SubscriptionRoute;
+use tidegate_engine::subscription_extension::{PluginRef, SubscriptionExtension};
+use tidegate_plugin::World;
 use serde_json::Value;
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
@@ -11,13 +15,15 @@ use tidegate_feature::Gateway;
 use tidegate_feature::site_file::field_errors::{DocumentPath, Fields, into_fields};
 use tidegate_feature::site_file::{ItemKind, Section, SectionPlan, SectionShape, SiteFileItem, StoredItem};
 
+use super::report::ItemLabel;
+use super::table_step::add_kept_tables;
 use super::plan::Planner;
 use super::planned_plugin::PlannedPluginRef;
 use super::plugin_refs::{PluginCatalog, PluginLabels};
 use super::secrets::{SecretForm, SecretPath};
-use super::subscriptions::{
-    PLUGIN_LISTS, PluginLists, add_plugin_lists, check_plugins, check_update, resolve_plugins, take_plugin_lists,
-};
+use super::subscriptions::{PLUGIN_LISTS, PluginLists, add_plugin_lists, check_plugins, check_update, resolve_plugins, take_plugin_lists};
+
+const METADATA: &str = "metadata";
 
 /// The items of a section that exist, but that the site file does not describe.
 pub(super) struct UndescribedItems {
@@ -63,20 +69,18 @@ async fn plan_item(
     let name = item.name.clone();
     let path = item.path.clone();
     let route = existing.as_ref().and_then(|existing| existing.route.as_deref());
-    let mut lists = PluginLists::default();
+    let mut plugins = ItemPlugins::default();
     if section.has_plugins() {
-        (lists, _) = take_plugin_lists(planner, catalog, &path, &mut item.fields, route);
-        check_plugins(planner, catalog, &mut lists, route, false).await?;
-        for (field, _) in PLUGIN_LISTS {
-            if item.fields.remove(field).is_some_and(|list| !list.is_array()) {
-                planner.errors.add(&path.join(field), "must be a list");
-            }
-        }
+        plugins = ItemPlugins::take(planner, catalog, &mut item, route).await?;
     }
+    let (app, tenant) = (planner.app, planner.tenant);
+    let desired_plugins = plugins.canonical();
+    let current_plugins = route.map(|route| render_plugins(route, |named| catalog.canonical(named))).unwrap_or_default();
     let mut section_plan = SectionPlan {
-        app: planner.app,
+        app,
         caller: planner.caller,
         keeps_data: planner.prune && !planner.deletes_data(),
+        changes_plugins: desired_plugins != current_plugins,
         item_count,
         errors: take(&mut planner.errors),
         warnings: take(&mut planner.warnings),
@@ -87,21 +91,87 @@ async fn plan_item(
     let Some(mut planned) = planned else { return Ok(()) };
 
     planner.feature_items.insert((kind, name.clone()), planned.desired.clone());
-    add_plugin_lists(&mut planned.desired, lists.each_ref().map(Vec::as_slice), PlannedPluginRef::canonical);
+    planned.desired.extend(desired_plugins);
     if let (Some(current), Some(route)) = (&mut planned.current, route) {
-        add_plugin_lists(current, [&route.extension.filters, &route.extension.transforms], |it| catalog.canonical(it));
+        current.extend(current_plugins);
+        add_kept_tables(app, tenant, route.id, current);
     }
     let Some(mut change) = planner.compare(kind, &name, planned.current.as_ref(), &planned.desired) else {
         return Ok(());
     };
     if let Some(route) = route {
         planner.changing_ids.insert(route.id);
-        check_update(planner, &path, route, &lists, &mut change);
+        let metadata = plugins.metadata.as_ref().map(|planned| planned.named.clone());
+        check_update(planner, &path, route, &plugins.lists, metadata, &mut change);
+        if planner.table_step.includes_update(&change.fields) {
+            let (id, lists) = (route.id, plugins.lists.clone());
+            planner.table_step.changes.push(format!("update the plugins of {name}"));
+            planner.table_step.updates.push(Box::pin(async move {
+                Ok(PreparedUpdate::load_plugins(app, tenant, id, resolve_plugins(app, tenant, lists).await?).await?)
+            }));
+        }
     }
-    let (app, tenant) = (planner.app, planner.tenant);
     let store = planned.store;
-    planner.add_step(change, async move { store(resolve_plugins(app, tenant, lists).await?).await });
+    planner.add_step(change, async move { store(plugins.resolve(app, tenant).await?).await });
     Ok(())
+}
+
+/// The plugins of an item.
+#[derive(Default)]
+struct ItemPlugins {
+    lists: PluginLists,
+    metadata: Option<PlannedPluginRef>,
+}
+
+impl ItemPlugins {
+    /// Removes them from the item's fields, and checks them.
+    async fn take(
+        planner: &mut Planner<'_>,
+        catalog: &PluginCatalog,
+        SiteFileItem { path, fields, .. }: &mut SiteFileItem,
+        route: Option<&SubscriptionRoute>,
+    ) -> Result<Self, ApiError> {
+        let (mut lists, _) = take_plugin_lists(planner, catalog, path, fields, route);
+        check_plugins(planner, catalog, &mut lists, route, Some("these subscriptions do not support")).await?;
+        for (field, _) in PLUGIN_LISTS {
+            if fields.remove(field).is_some_and(|list| !list.is_array()) {
+                planner.errors.add(&path.join(field), "must be a list");
+            }
+        }
+        let stored = route.and_then(|route| route.extension.metadata.as_ref());
+        let parse = |value| catalog.parse_ref(planner, path.join(METADATA), value, stored.as_slice());
+        let mut metadata = fields.remove(METADATA).and_then(parse);
+        if let Some(planned) = &mut metadata {
+            match stored.filter(|stored| catalog.canonical(stored) == planned.canonical()) {
+                Some(stored) => planned.named = stored.clone(),
+                None => _ = catalog.check_ref(planner, World::Metadata, planned, stored).await?,
+            }
+        }
+        Ok(Self { lists, metadata })
+    }
+
+    fn canonical(&self) -> Fields {
+        let mut fields: Fields = self.metadata.iter().map(|planned| (METADATA.to_owned(), planned.canonical())).collect();
+        add_plugin_lists(&mut fields, self.lists.each_ref().map(Vec::as_slice), PlannedPluginRef::canonical);
+        fields
+    }
+
+    /// Fills in the versions, which an earlier step may have uploaded.
+    async fn resolve(self, app: &Gateway, tenant: &Tenant) -> Result<SubscriptionExtension, ApiError> {
+        let [filters, transforms] = resolve_plugins(app, tenant, self.lists).await?;
+        let metadata = match self.metadata {
+            Some(planned) => Some(planned.resolve(app, tenant).await?),
+            None => None,
+        };
+        Ok(SubscriptionExtension { filters, transforms, metadata, ..SubscriptionExtension::default() })
+    }
+}
+
+fn render_plugins(route: &SubscriptionRoute, render: impl Fn(&PluginRef) -> Value) -> Fields {
+    let SubscriptionExtension { filters, transforms, metadata, .. } = &route.extension;
+    let mut fields: Fields = metadata.iter().map(|named| (METADATA.to_owned(), render(named))).collect();
+    add_plugin_lists(&mut fields, [filters, transforms], render);
+    fields
 }
 
 /// Checks that an input or output may use a feature's item, as that will be once the site file is applied.
@@ -133,7 +203,11 @@ pub(super) fn prune(planner: &mut Planner<'_>, undescribed: Vec<UndescribedItems
             let has_state = route.as_ref().is_some_and(|route| planner.keeps_data_of(route.id, 0));
             let keeps_data = has_state || (data.is_some() && !planner.deletes_data());
             let must_stay = is_shared || keeps_data || used.contains(&(kind, name.clone()));
-            let Some(mut change) = planner.prune(kind, &name, must_stay) else { continue };
+            let change = match &route {
+                Some(route) => planner.prune_route(kind, &ItemLabel::plain(&name), route.id, must_stay),
+                None => planner.prune(kind, &name, must_stay),
+            };
+            let Some(mut change) = change else { continue };
             if let Some(data) = data {
                 change.add_note(&format!("deletes {data}"));
             }
@@ -163,11 +237,7 @@ pub(super) async fn export(
             SecretPath::new(&[&kind, &name], "").replace_redacted(&mut masked, &fields.into(), secrets);
             fields = into_fields(masked);
         }
-        if let Some(route) = route {
-            add_plugin_lists(&mut fields, [&route.extension.filters, &route.extension.transforms], |it| {
-                labels.render(it)
-            });
-        }
+        fields.extend(route.iter().flat_map(|route| render_plugins(route, |named| labels.render(named))));
         (name, fields)
     };
     Ok(section.stored_items(app, tenant).await?.into_iter().map(render).collect())

@@ -5,13 +5,13 @@
 
 use std::fmt;
 
+use tidegate_feature::site_file::{ItemKind, Section, SectionShape};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_base::digest::sha256_hex;
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
 use tidegate_feature::Gateway;
-use tidegate_feature::site_file::{Section, SectionShape};
 use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_store::{Statement, StoreError};
 
@@ -79,13 +79,16 @@ async fn load(app: &Gateway) -> Result<Option<(i64, i64)>, StoreError> {
     Ok(sqlx::query_as(sql).fetch_optional(&app.store).await?)
 }
 
+/// Clients create the items of a feature's optional section by themselves, which is no edit of the set-up.
+pub(super) fn counts_for_hash(app: &Gateway, kind: ItemKind) -> bool {
+    app.features.section(kind).is_none_or(|section| section.outline().shape != SectionShape::Optional)
+}
+
 /// It depends on no secret, and not on the order in which the items were created.
 async fn export_hash(app: &Gateway, tenant: &Tenant) -> Result<ShortHash, ApiError> {
     let caller = app.administrator(tenant);
     let mut document = describe(app, &caller, PluginForm::Digest, SecretForm::Reference).await?;
-    // Clients create these items by themselves, which is no edit of the set-up.
-    let outlines = app.features.sections().into_iter().map(Section::outline);
-    for outline in outlines.filter(|outline| outline.shape == SectionShape::Optional) {
+    for outline in app.features.outlines().iter().filter(|outline| !counts_for_hash(app, outline.kind)) {
         document.as_object_mut().and_then(|sections| sections.remove(outline.path[0]));
     }
     Ok(ShortHash::of(&document))

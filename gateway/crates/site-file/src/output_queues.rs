@@ -56,7 +56,7 @@ impl PlannedQueue {
             spec.include_states = spec.include_states.or(existing_choice);
             target.map_or(Ok(spec.clone()), |target| spec.for_target(target))
         });
-        check_plugins(planner, catalog, &mut plugins, active.as_deref(), false).await?;
+        check_plugins(planner, catalog, &mut plugins, active.as_deref(), None).await?;
         let Some(spec) = spec.filter(|_| is_complete && target.is_some()) else { return Ok(None) };
         if let Some(target) = target.filter(|target| !target.takes_messages())
             && plugins.iter().any(|list| !list.is_empty())
@@ -89,7 +89,7 @@ impl PlannedQueue {
         let device = only_device(planner.app, planner.tenant, &subscription);
         filter_units::note(planner, current.map(|output| output.id), device.as_deref(), filters);
         match current.and_then(|output| planner.app.routes.get(planner.tenant, output.id)) {
-            Some(active) => check_update(planner, path, &active, &self.plugins, change),
+            Some(active) => check_update(planner, path, &active, &self.plugins, None, change),
             None => planner.count_new_subscription(path),
         }
         if current.is_none() {

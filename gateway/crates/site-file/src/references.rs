@@ -24,8 +24,9 @@ pub fn is_in_plugin_settings(path: &[&str]) -> bool {
         path,
         ["inputs", _, "decoder" | "driver", "settings", ..]
             | ["rules", _, "plugin", "settings", ..]
-            // The items of features can have these lists too.
+            // The items of features can have these fields too.
             | [_, _, "filters" | "transforms", _, "settings", ..]
+            | [_, _, "metadata", "settings", ..]
             // Items of the same name form an array.
             | ["outputs" | "subscriptions", _, _, "filters" | "transforms", _, "settings", ..]
     )

@@ -67,7 +67,8 @@ pub(super) async fn plan(
         let active = current.map(|(_, route)| &**route);
         let (mut lists, is_complete) = take_plugin_lists(planner, catalog, &path, &mut fields, active);
         let parsed = parse(planner, &path, fields, &source, non_persistent);
-        check_plugins(planner, catalog, &mut lists, active, non_persistent).await?;
+        let refusal = non_persistent.then_some("needs a persistent queue; remove 'nonPersistent'");
+        check_plugins(planner, catalog, &mut lists, active, refusal).await?;
         let Some((mut subscription, mut extension)) = parsed.filter(|_| is_complete) else { continue };
         subscription.complete_include_states(&mut extension, current.map(|(existing, _)| &**existing));
         let mut desired = render(&subscription, &extension);
@@ -90,7 +91,7 @@ pub(super) async fn plan(
         if let Some((current, route)) = current {
             subscription.id = current.id;
             planner.changing_ids.insert(current.id);
-            check_update(planner, &path, route, &lists, &mut change);
+            check_update(planner, &path, route, &lists, None, &mut change);
         } else {
             planner.count_new_subscription(&path);
         }
@@ -196,7 +197,7 @@ pub(super) async fn check_plugins(
     catalog: &PluginCatalog,
     lists: &mut PluginLists,
     active: Option<&SubscriptionRoute>,
-    non_persistent: bool,
+    processor_refusal: Option<&str>,
 ) -> Result<(), ApiError> {
     for ((_, world), list) in PLUGIN_LISTS.into_iter().zip(lists) {
         for (at, planned) in list.iter_mut().enumerate() {
@@ -208,10 +209,9 @@ pub(super) async fn check_plugins(
                 }
             } else if !(world == World::Transform && is_fragments_marker(planned))
                 && matches!(catalog.check_ref(planner, world, planned, stored).await?, Some((World::Processor, _)))
-                && non_persistent
+                && let Some(refusal) = processor_refusal
             {
-                let message = "is a processor, which needs a persistent queue; remove 'nonPersistent'";
-                planner.errors.add(&planned.path.join("plugin"), message);
+                planner.errors.add(&planned.path.join("plugin"), format!("is a processor, which {refusal}"));
             }
         }
     }
@@ -255,10 +255,11 @@ pub(super) fn check_update(
     path: &DocumentPath,
     active: &SubscriptionRoute,
     lists: &PluginLists,
+    metadata: Option<PluginRef>,
     change: &mut SiteFileChange,
 ) {
     let [filters, transforms] = lists.each_ref().map(|list| list.iter().map(|planned| planned.named.clone()).collect());
-    let extension = SubscriptionExtension { filters, transforms, ..SubscriptionExtension::default() };
+    let extension = SubscriptionExtension { filters, transforms, metadata, ..SubscriptionExtension::default() };
     if let Some(position) = active.extension.canary.as_ref().map(|canary| canary.place)
         && extension.plugin_at(position) != active.extension.plugin_at(position)
     {

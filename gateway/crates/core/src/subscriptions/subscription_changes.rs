@@ -6,13 +6,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use tidegate_plugin::{UseItem, World};
 use futures_util::future::BoxFuture;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_engine::audit::View;
 use tidegate_engine::pipeline::{JointChange, OrphanedState, RouteChange, RouteChangeError};
 use tidegate_engine::routing_table::SubscriptionRoute;
-use tidegate_engine::subscription_extension::{PluginPosition, SubscriptionExtension};
+use tidegate_engine::subscription_extension::{PluginPosition, PluginRef, SubscriptionExtension};
 use tidegate_engine::subscription_plugin_loader::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
 use tidegate_engine::tables::PreparedTables;
 use tidegate_engine::writer::WriteError;
@@ -176,7 +177,8 @@ pub fn change_with_tables<'a>(
 
 /// An update of a subscription whose plugins are loaded.
 pub struct PreparedUpdate {
-    subscription: Subscription,
+    /// `None` if a protocol family defines the subscription.
+    subscription: Option<Subscription>,
     route: SubscriptionRoute,
     orphaned_state: OrphanedState,
 }
@@ -198,8 +200,24 @@ impl PreparedUpdate {
             subscription.has_sent_audit_log =
                 app.subscription_index.get(tenant, subscription.id).is_some_and(|active| active.may_hold_audit_log());
             let route = build_route(strict_loader(app, tenant), &subscription, extension).await?;
-            Ok(Self { subscription, route, orphaned_state })
+            Ok(Self { subscription: Some(subscription), route, orphaned_state })
         })
+    }
+
+    /// Replaces only the filters and transforms of a subscription that a protocol family defines.
+    pub async fn load_plugins(
+        app: &App,
+        tenant: &Tenant,
+        id: u64,
+        plugins: [Vec<PluginRef>; 2],
+    ) -> Result<Self, SubscriptionError> {
+        let mut route = app.routes.get(tenant, id).ok_or(SubscriptionError::NotFound)?.without_canary(None);
+        let SubscriptionExtension { filters, transforms, .. } = &mut route.extension;
+        [*filters, *transforms] = plugins;
+        let (loader, item) = (strict_loader(app, tenant), UseItem::NgsiSubscription(id));
+        route.filters = loader.load_list(World::Filter, filters, item.clone(), "filters").await?;
+        route.transforms = loader.load_list(World::Transform, transforms, item, "transforms").await?;
+        Ok(Self { subscription: None, route, orphaned_state: OrphanedState::Discard })
     }
 
     /// The caller holds the subscription lock until the change is made.
@@ -208,6 +226,11 @@ impl PreparedUpdate {
         strict_loader(app, tenant).ensure_not_deleted(route.extension.plugins()).await?;
         let active = app.routes.get(tenant, route.id).ok_or(SubscriptionError::NotFound)?;
         let route = Arc::new(route.continuing(&active).map_err(SubscriptionError::CanaryRunning)?);
+        let Some(subscription) = subscription else {
+            let owners = route.protocol.iter();
+            let statements = owners.map(|owner| owner.record_plugin_change(&active.extension, &route.extension)).collect();
+            return Ok(RouteChange { route, statements, orphaned_state, update_selector: Box::new(|| ()) });
+        };
         let statements = vec![update_statement(tenant, &subscription, &route.extension)];
         subscription.audit_change(active_view(app, tenant, route.id), Some(subscription.audit_view(&route.extension)));
         let index = app.subscription_index.clone();

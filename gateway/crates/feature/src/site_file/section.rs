@@ -10,7 +10,7 @@ use serde_json::Value;
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
 use tidegate_engine::routing_table::SubscriptionRoute;
-use tidegate_engine::subscription_extension::PluginRef;
+use tidegate_engine::subscription_extension::SubscriptionExtension;
 use tidegate_server::http::caller::Caller;
 
 use super::field_errors::{DocumentPath, FieldErrors, Fields};
@@ -25,7 +25,8 @@ pub trait Section: Sync {
     /// The JSON Schema of an item. `api` has the schemas of the OpenAPI document, by name.
     fn item_schema(&self, api: &Value) -> Value;
 
-    /// Whether its items have `filters` and `transforms`. The other methods do not see these two fields.
+    /// Whether its items are subscriptions with `filters`, `transforms` and `metadata`, which cannot be processors. The
+    /// other methods do not see these fields.
     fn has_plugins(&self) -> bool {
         false
     }
@@ -96,6 +97,8 @@ pub struct SectionPlan<'a> {
     pub caller: &'a Caller,
     /// Whether a change must be skipped if it would delete data, as during the trial of a revision.
     pub keeps_data: bool,
+    /// Whether the item's plugins change.
+    pub changes_plugins: bool,
     /// The items that exist, and the new ones that have been planned.
     pub item_count: usize,
     /// The errors of the site file.
@@ -104,8 +107,8 @@ pub struct SectionPlan<'a> {
     pub warnings: FieldErrors,
 }
 
-/// Stores an item with its filters and transforms.
-type StoreItem<'a> = Box<dyn FnOnce([Vec<PluginRef>; 2]) -> BoxFuture<'a, Result<(), ApiError>> + Send + 'a>;
+/// Stores an item with the plugins of this extension.
+type StoreItem<'a> = Box<dyn FnOnce(SubscriptionExtension) -> BoxFuture<'a, Result<(), ApiError>> + Send + 'a>;
 
 /// A valid item of the site file.
 pub struct PlannedItem<'a> {

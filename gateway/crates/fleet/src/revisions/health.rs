@@ -125,6 +125,10 @@ fn check_status(app: &Gateway) -> Failures {
             problems::ItemKind::Bridge => Some((ItemKind::Bridge, name.clone())),
             problems::ItemKind::Plugin => Some((ItemKind::Plugin, name.clone())),
             problems::ItemKind::Queue => Some((ItemKind::Subscription, name.clone())),
+            problems::ItemKind::Subscription => {
+                let section = app.features.sections().into_iter().find(|section| section.has_plugins());
+                section.map(|section| (section.outline().kind, name.clone()))
+            }
             _ => continue,
         };
         let is_plugin_fault = match problem.condition {

@@ -1,4 +1,4 @@
-//! Subscriptions as a site file defines them: by the JSON that the API takes, without `id`.
+//! Subscriptions as a site file defines them: by the JSON that the API takes, without `id` and the plugins.
 //!
 //! The *canonical form* of that JSON needs no context that a gateway has stored, so it can be applied to an empty
 //! gateway. It therefore gives `@context` and `jsonldContext` as objects of terms. Such an object's `@id` is the URL to
@@ -6,6 +6,8 @@
 
 use std::sync::Arc;
 
+use tidegate_core::error::ApiError;
+use tidegate_server::http::caller::Caller;
 use serde_json::{Map, Value, json};
 use tidegate_base::config::ListenAddr;
 use tidegate_base::json::InvalidInput;
@@ -28,11 +30,12 @@ use crate::visibility::EntityVisibility;
 const CONTEXT: &str = "@context";
 const NOTIFICATION_CONTEXT: &str = "jsonldContext";
 const CONTEXT_URL: &str = "@id";
-pub(super) const EXTENSION: &str = "tidegate";
+const EXTENSION: &str = "tidegate";
+/// Names the user whose rights limit the notifications. Without it, a copy of the subscription would send more.
+const SUBSCRIBER: &str = "subscriber";
 
 /// A subscription in the canonical form.
 pub(crate) struct SubscriptionDefinition {
-    pub(crate) urn: String,
     pub(crate) fields: Map<String, Value>,
     /// The same fields, with `***` in place of secrets.
     pub(crate) masked: Map<String, Value>,
@@ -40,7 +43,13 @@ pub(crate) struct SubscriptionDefinition {
 
 impl SubscriptionDefinition {
     /// `is_hosted` says whether this gateway serves the subscription's context.
-    fn new(urn: &str, settings: &SubscriptionSettings, extension: &SubscriptionExtension, is_hosted: bool) -> Self {
+    fn new(
+        app: &NgsiApp,
+        tenant: &Tenant,
+        settings: &SubscriptionSettings,
+        extension: &SubscriptionExtension,
+        is_hosted: bool,
+    ) -> Self {
         let mut fields = settings.fields.clone();
         if *settings.context != JsonLdContext::default() {
             fields.insert(CONTEXT.to_owned(), canonical_context(&settings.context, is_hosted));
@@ -48,14 +57,14 @@ impl SubscriptionDefinition {
         if let Some(context) = fields.get_mut(NOTIFICATION_CONTEXT) {
             *context = canonical_context(&settings.notification_context, false);
         }
+        if settings.visibility(app, tenant) != EntityVisibility::All {
+            fields.insert(SUBSCRIBER.to_owned(), settings.subscriber.as_deref().into());
+        }
+        let options = with_plugins(extension.clone(), SubscriptionExtension::default());
+        fields.extend(options.to_json().map(|options| (EXTENSION.to_owned(), json!(options))));
         let mut masked = fields.clone();
         secrets::mask_secrets(&mut masked);
-        if let Some(rendered) = extension.to_json() {
-            let rendered = serde_json::to_value(rendered).unwrap_or_default();
-            fields.insert(EXTENSION.to_owned(), with_plugin_secrets(rendered.clone(), extension));
-            masked.insert(EXTENSION.to_owned(), rendered);
-        }
-        Self { urn: urn.to_owned(), fields, masked }
+        Self { fields, masked }
     }
 
     /// `None` if the subscription has just been deleted.
@@ -63,50 +72,59 @@ impl SubscriptionDefinition {
         let tenant = &subscription.topic.tenant;
         let route = app.routes.get(tenant, subscription.row_id)?;
         let settings = subscription.settings();
-        Some(Self::new(&subscription.id, &settings, &route.extension, is_hosted(app, tenant, &settings.context)))
+        Some(Self::new(app, tenant, &settings, &route.extension, is_hosted(app, tenant, &settings.context)))
     }
 }
 
-/// Validates a subscription of the user's tenant, except for loading its plugins. Checks the user's rights if it
-/// differs from the stored one. It changes nothing, but stores a context that it fetches (`ngsi.fetch_contexts`).
+/// Validates a subscription of the caller's tenant. Checks the caller's rights if it differs from the stored one, or
+/// `is_changed` is set. It changes nothing, but stores a context that it fetches (`ngsi.fetch_contexts`).
 ///
 /// Unlike the API, it accepts an `expiresAt` that has passed, so that a site file does not become invalid by waiting.
-pub(crate) async fn prepare(
+pub(super) async fn prepare(
     app: &NgsiApp,
-    principal: &Principal,
+    caller: &Caller,
     urn: &str,
     fields: Map<String, Value>,
+    is_changed: bool,
 ) -> Result<(SubscriptionDefinition, PreparedSubscription), InvalidInput> {
-    let existing = app.subscriptions.get(&principal.tenant, urn);
+    let tenant = &caller.principal.tenant;
+    let existing = app.subscriptions.get(tenant, urn);
     let existing = existing.as_deref();
-    let mut prepared = parse(app, principal, urn, fields, existing).await.map_err(Error::into_invalid_input)?;
-    let is_hosted = prepared.inline_context.is_some() || is_hosted(app, &prepared.tenant, &prepared.settings.context);
-    let definition = SubscriptionDefinition::new(urn, &prepared.settings, &prepared.extension, is_hosted);
+    let mut prepared = parse(app, caller, urn, fields, existing).await.map_err(Error::into_invalid_input)?;
+    let is_hosted = prepared.inline_context.is_some() || is_hosted(app, tenant, &prepared.settings.context);
+    let definition = SubscriptionDefinition::new(app, tenant, &prepared.settings, &prepared.extension, is_hosted);
     let active = existing.and_then(|existing| SubscriptionDefinition::of_active(app, existing));
-    let is_changed = active.as_ref().is_none_or(|active| active.fields != definition.fields);
-    if is_changed {
-        let subscriber = authorize_change(app, principal, existing).await;
-        prepared.settings.subscriber = subscriber.map_err(Error::into_invalid_input)?;
+    if is_changed || active.is_none_or(|active| active.fields != definition.fields) {
+        let authorized = authorize_change(app, &caller.principal, existing, &mut prepared.settings).await;
+        authorized.map_err(Error::into_invalid_input)?;
     }
     Ok((definition, prepared))
 }
 
 /// Loads the plugins, and creates or replaces the subscription. A replaced one keeps its queue and its plugins' state.
-pub(crate) async fn store(app: &NgsiApp, prepared: PreparedSubscription) -> Result<(), Error> {
+pub(super) async fn store(
+    app: &NgsiApp,
+    caller: &Caller,
+    urn: &str,
+    fields: Map<String, Value>,
+    plugins: SubscriptionExtension,
+) -> Result<(), ApiError> {
+    let (_, mut prepared) = prepare(app, caller, urn, fields, true).await?;
+    prepared.extension = with_plugins(prepared.extension, plugins);
     let guard = app.subscription_lock.lock().await;
-    let Some(existing) = app.subscriptions.get(&prepared.tenant, &prepared.id) else {
+    let Some(existing) = app.subscriptions.get(&prepared.tenant, urn) else {
         drop(guard);
-        return changes::create(app, prepared).await;
+        return Ok(changes::create(app, prepared).await?);
     };
-    let PreparedSubscription { tenant, settings, extension, inline_context, .. } = prepared;
-    if let Some(context) = inline_context {
-        context.host(app, &tenant).await?;
+    if let Some(context) = prepared.inline_context {
+        context.host(app, &prepared.tenant).await?;
     }
-    // The definition does not keep the order of a plugin's settings, and another order would end that plugin's state.
-    let plugins = |extension| SubscriptionDefinition::new("", &settings, extension, false).fields.remove(EXTENSION);
-    let active = app.routes.get(&tenant, existing.row_id);
-    let has_new_plugins = active.as_ref().is_none_or(|route| plugins(&route.extension) != plugins(&extension));
-    changes::replace(app, &existing, settings, has_new_plugins.then_some(extension)).await
+    Ok(changes::replace(app, &existing, prepared.settings, Some(prepared.extension)).await?)
+}
+
+fn with_plugins(options: SubscriptionExtension, plugins: SubscriptionExtension) -> SubscriptionExtension {
+    let SubscriptionExtension { filters, transforms, metadata, .. } = plugins;
+    SubscriptionExtension { filters, transforms, metadata, ..options }
 }
 
 /// Deletes a subscription, if it exists, with its undelivered notifications. The user needs [`WRITE_ROLE`].
@@ -120,11 +138,12 @@ pub(crate) async fn remove(app: &NgsiApp, tenant: &Tenant, urn: &str) -> Result<
 
 async fn parse(
     app: &NgsiApp,
-    principal: &Principal,
+    caller: &Caller,
     urn: &str,
     mut fields: Map<String, Value>,
     existing: Option<&NgsiSubscription>,
 ) -> Result<PreparedSubscription, Error> {
+    let principal = &caller.principal;
     let tenant = &principal.tenant;
     if !is_uri(urn) {
         return Err(validation::invalid_id().into());
@@ -134,16 +153,26 @@ async fn parse(
     }
     let extension_json = json!({EXTENSION: fields.remove(EXTENSION)}).to_string();
     let extension = validation::parse_extension(app, extension_json.as_bytes(), existing)?;
+    if extension.plugins().next().is_some() {
+        let reason = "cannot name plugins; write filters, transforms and metadata directly in the subscription's table";
+        return Err(InvalidInput::new(EXTENSION, reason).into());
+    }
     let old = existing.map(NgsiSubscription::settings);
+    let subscriber = match (fields.remove(SUBSCRIBER), &old) {
+        (Some(Value::String(user)), _) => Some(user.into()),
+        (Some(_), _) => return Err(InvalidInput::new(SUBSCRIBER, "must be the name of a user").into()),
+        (None, Some(old)) => old.subscriber.clone(),
+        // Like the other items of a site file, the subscription outlasts its author, unless that user may not read everything.
+        (None, None) => (!sees_all(principal)).then(|| principal.user.clone()),
+    };
     let context_json = fields.remove(CONTEXT).unwrap_or_default();
-    let (context, inline_context) = parse_context(app, tenant, context_json, old.as_deref()).await?;
+    let (context, inline_context) = parse_context(app, caller, context_json, old.as_deref()).await?;
     let mut fields = normalize_fields(fields);
     let no_fields = Map::new();
     let old_fields = old.as_ref().map_or(&no_fields, |old| &old.fields);
     secrets::keep_secrets(&mut fields, old_fields)?;
     let has_notification_terms = fields.get(NOTIFICATION_CONTEXT).is_some_and(|json| json[CONTEXT_URL].is_string());
     let notification_terms = if has_notification_terms { fields.remove(NOTIFICATION_CONTEXT) } else { None };
-    let subscriber = old.as_ref().map_or_else(|| Some(principal.user.clone()), |old| old.subscriber.clone());
     let mut settings = validation::parse_settings(app, tenant, fields, context, subscriber).await?;
     if let Some(json) = notification_terms {
         settings.notification_context = resolve_context(app, tenant, &json, NOTIFICATION_CONTEXT).await?;
@@ -154,29 +183,36 @@ async fn parse(
     Ok(PreparedSubscription { tenant: tenant.clone(), id: urn.to_owned(), settings, extension, inline_context })
 }
 
-/// Checks that the user may create or replace the subscription, and returns its subscriber.
+/// Checks that the user may create or replace the subscription. A user who may not read everything becomes its subscriber.
 async fn authorize_change(
     app: &NgsiApp,
     principal: &Principal,
     existing: Option<&NgsiSubscription>,
-) -> Result<Option<Arc<str>>, Error> {
+    settings: &mut SubscriptionSettings,
+) -> Result<(), Error> {
     principal.require(WRITE_ROLE)?;
-    let Some(existing) = existing else {
-        changes::check_capacity(app, &principal.tenant)?;
-        // Like the other items of a site file, the subscription outlasts its author, unless that user may not read everything.
-        let sees_all = EntityVisibility::for_principal(principal) == EntityVisibility::All;
-        return Ok((!sees_all).then(|| principal.user.clone()));
-    };
-    validation::subscriber_after_change(app, Some(principal), &existing.settings()).await
+    match existing {
+        Some(existing) => _ = validation::subscriber_after_change(app, Some(principal), &existing.settings()).await?,
+        None => changes::check_capacity(app, &principal.tenant)?,
+    }
+    if !sees_all(principal) {
+        settings.subscriber = Some(principal.user.clone());
+    }
+    Ok(())
+}
+
+fn sees_all(principal: &Principal) -> bool {
+    EntityVisibility::for_principal(principal) == EntityVisibility::All
 }
 
 /// Resolves `@context`, and returns what the gateway must host for it.
 async fn parse_context(
     app: &NgsiApp,
-    tenant: &Tenant,
+    caller: &Caller,
     json: Value,
     old: Option<&SubscriptionSettings>,
 ) -> Result<(Arc<JsonLdContext>, Option<InlineContext>), Error> {
+    let tenant = &caller.principal.tenant;
     let mut context = resolve_context(app, tenant, &json, CONTEXT).await?;
     // Keep the URL that the subscription's receiver already knows.
     if let Some(old) = old
@@ -186,7 +222,7 @@ async fn parse_context(
     {
         return Ok((old.context.clone(), None));
     }
-    let inline_context = validation::assign_context_url(&mut context, json, &own_base_url(app))?;
+    let inline_context = validation::assign_context_url(&mut context, json, &caller.base_url)?;
     Ok((context, inline_context))
 }
 
@@ -218,32 +254,4 @@ fn canonical_context(context: &JsonLdContext, is_hosted: bool) -> Value {
 
 fn is_hosted(app: &NgsiApp, tenant: &Tenant, context: &JsonLdContext) -> bool {
     app.contexts.get(tenant, context.reference()).is_some_and(|document| document.kind != ContextKind::Cached)
-}
-
-/// The gateway's URL, where no request tells under which name clients reach it.
-fn own_base_url(app: &NgsiApp) -> String {
-    let http = &app.config.http;
-    if let Some(url) = &http.public_url {
-        return url.trim_end_matches('/').to_owned();
-    }
-    match http.addr {
-        ListenAddr::At(address) if !address.ip().is_unspecified() => format!("http://{address}"),
-        ListenAddr::At(address) => format!("http://localhost:{}", address.port()),
-        ListenAddr::Off => "http://localhost".to_owned(),
-    }
-}
-
-/// Replaces the masked plugins in the rendered field `tidegate` with those of `extension`.
-fn with_plugin_secrets(mut rendered: Value, extension: &SubscriptionExtension) -> Value {
-    let plugins = [
-        ("filters", serde_json::to_value(&extension.filters)),
-        ("transforms", serde_json::to_value(&extension.transforms)),
-        ("metadata", serde_json::to_value(&extension.metadata)),
-    ];
-    for (name, unmasked) in plugins {
-        if let Some(masked) = rendered.get_mut(name) {
-            *masked = unmasked.unwrap_or_default();
-        }
-    }
-    rendered
 }
