@@ -18,7 +18,7 @@ use tidegate_server::access::{Principal, Role};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{created_at, ok};
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
-use tidegate_server::http::request::{PathParams, json_limits, read_body};
+use tidegate_server::http::request::{PathParams, json_limits, read_request_body};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
@@ -137,8 +137,7 @@ fn describe_create() -> Operation {
 
 async fn create(State(app): GatewayExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
     caller.principal.require_password_login()?;
-    let (parts, body) = request.into_parts();
-    let body = read_body(&app, &parts.headers, body, app.body_limit()).await?;
+    let body = read_request_body(&app, request, app.body_limit()).await?;
     let NewSession { name } = NewSession::parse(&body, &json_limits(&app.config))?;
     audit::action("create", "session", &name, || json!({}));
     let (session, secret) = login_sessions::create(&app, &caller.principal, name).await?;

@@ -5,7 +5,6 @@ use std::borrow::Cow;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use hyper::header::CACHE_CONTROL;
-use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -25,7 +24,7 @@ use tidegate_server::access::{AuthError, DEFAULT_TENANT, Role, Roles, generate_p
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{created_at, to_json};
 use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
-use tidegate_server::http::request::{PathParams, json_limits, query, read_body};
+use tidegate_server::http::request::{PathParams, json_limits, query, read_request_body};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 use tidegate_store::{Store, StoreError};
@@ -134,8 +133,7 @@ fn describe_create() -> Operation {
 
 async fn create(State(app): GatewayExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
     require_tenant_manager(&caller)?;
-    let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, app.body_limit()).await?;
+    let body = read_request_body(&app, request, app.body_limit()).await?;
     let NewTenant { id, admin_name, admin_password: password } = NewTenant::parse(&body, &json_limits(&app.config))?;
     let tenant = Tenant::from(id.as_str());
     let admin = admin_name.unwrap_or_else(|| DEFAULT_ADMIN_NAME.to_owned());

@@ -30,7 +30,9 @@ use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{ok, ok_serialized, write_json};
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
-use tidegate_server::http::request::{PathParams, acquire_list_connection, json_limits, parameter, query, read_body};
+use tidegate_server::http::request::{
+    PathParams, acquire_list_connection, json_limits, parameter, query, read_request_body,
+};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
@@ -87,8 +89,7 @@ async fn set_value(
     request: Request,
 ) -> Result<Response, ApiError> {
     let principal = &caller.principal;
-    let (parts, body) = request.into_parts();
-    let body = read_body(&app, &parts.headers, body, app.body_limit()).await?;
+    let body = read_request_body(&app, request, app.body_limit()).await?;
     let fields = JsonFields::parse(&body, &json_limits(&app.config))?;
     let device = find_device(&app, &caller, &address).await?;
     let user = CommandIssuer::User(principal.user.to_string());

@@ -2,7 +2,6 @@
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use hyper::http::request::Parts;
 use hyper::{StatusCode, Uri};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -25,7 +24,7 @@ use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{ok, ok_serialized, write_json};
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
-use tidegate_server::http::request::{PathParams, json_limits, parameter, query, read_body};
+use tidegate_server::http::request::{PathParams, json_limits, parameter, query, read_request_body};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
@@ -157,8 +156,7 @@ async fn rename(
         Err(error) if error.status == StatusCode::FORBIDDEN => return Err(error),
         found => found,
     };
-    let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, app.body_limit()).await?;
+    let body = read_request_body(&app, request, app.body_limit()).await?;
     let name = parse_name(&body, &json_limits(&app.config))?;
     let entry = found?;
     if !settings::rename(&app, &caller, entry.id, &name).await? {

@@ -20,7 +20,7 @@ use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
-use tidegate_server::http::request::{PathParams, json_limits, read_body};
+use tidegate_server::http::request::{PathParams, json_limits, read_request_body};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
@@ -126,8 +126,7 @@ fn describe_replace() -> Operation {
 
 async fn replace(State(app): GatewayExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
-    let (parts, body) = request.into_parts();
-    let body = read_body(&app, &parts.headers, body, app.body_limit()).await?;
+    let body = read_request_body(&app, request, app.body_limit()).await?;
     let mut pinned = Vec::new();
     for (address, name) in parse_pins(&body, &json_limits(&app.config))? {
         let device = listing::find(&app, &caller, Role::InventoryAdmin, &address).await?;

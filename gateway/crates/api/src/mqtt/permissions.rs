@@ -3,7 +3,6 @@
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use hyper::StatusCode;
-use hyper::http::request::Parts;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::json;
@@ -15,7 +14,7 @@ use tidegate_feature::{Gateway, GatewayExtractor, GatewayRoute};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
-use tidegate_server::http::request::{PathParams, json_limits, read_body};
+use tidegate_server::http::request::{PathParams, json_limits, read_request_body};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
@@ -133,8 +132,7 @@ async fn put(
     request: Request,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
-    let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, app.body_limit()).await?;
+    let body = read_request_body(&app, request, app.body_limit()).await?;
     let permissions = parse_permissions(&body, &user, &json_limits(&app.config))?;
     let rendered = MqttPermissions::new(&user, permissions.clone());
     store_permissions(&app, tenant, &user, permissions).await?;

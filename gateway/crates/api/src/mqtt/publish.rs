@@ -2,7 +2,6 @@
 
 use axum::extract::{Request, State};
 use axum::response::Response;
-use hyper::http::request::Parts;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -15,7 +14,7 @@ use tidegate_feature::GatewayExtractor;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, schema};
-use tidegate_server::http::request::{json_limits, read_body};
+use tidegate_server::http::request::{json_limits, read_request_body};
 use tidegate_server::mqtt::message::ApplicationMessage;
 
 use super::TAG;
@@ -63,8 +62,7 @@ pub(crate) async fn publish(
     caller: Caller,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, app.body_limit()).await?;
+    let body = read_request_body(&app, request, app.body_limit()).await?;
     let message = parse_message(&JsonFields::parse(&body, &json_limits(&app.config))?)?;
     audit::action("command", "topic", &message.topic, || json!({"retain": message.retain}));
     let receivers = app.broker.publish_as(&caller.principal, message).await?;

@@ -29,7 +29,7 @@ use tidegate_feature::{Gateway, GatewayExtractor, GatewayRoute};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
-use tidegate_server::http::request::{PathParams, json_limits, query, read_body};
+use tidegate_server::http::request::{PathParams, json_limits, query, read_body, read_request_body};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
@@ -98,8 +98,7 @@ fn describe_create() -> Operation {
 
 async fn create(State(app): GatewayExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
-    let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, app.body_limit()).await?;
+    let body = read_request_body(&app, request, app.body_limit()).await?;
     let body = app.json_trees.admit(body).await?;
     let ValidatedOutput { topic, consumer, target, paused, queue, takes_over } =
         ValidatedOutput::parse(app.outputs.kinds(), &body, tenant, &json_limits(&app.config))?;

@@ -11,7 +11,6 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use futures_util::future::BoxFuture;
 use hyper::StatusCode;
-use hyper::http::request::Parts;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_base::process::fault_points;
@@ -34,7 +33,7 @@ use tidegate_plugin::World;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, schema};
-use tidegate_server::http::request::{PathParams, json_limits, read_body};
+use tidegate_server::http::request::{PathParams, json_limits, read_request_body};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 use tidegate_store::Statement;
@@ -107,8 +106,7 @@ async fn update(
     request: Request,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
-    let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, app.body_limit()).await?;
+    let body = read_request_body(&app, request, app.body_limit()).await?;
     let old_route = find_route_to_change(&app, &caller, &id)?;
     let request = StartCanaryRequest::parse(&body, &json_limits(&app.config))?;
     let mut canary = request.into_canary(&old_route.extension, app.clock.now_ms())?;

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use hyper::http::request::Parts;
 use hyper::{StatusCode, Uri};
 use tidegate_base::json::InvalidInput;
 use tidegate_core::error::ApiError;
@@ -20,7 +19,7 @@ use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, schema};
-use tidegate_server::http::request::{PathParams, json_limits, read_body};
+use tidegate_server::http::request::{PathParams, json_limits, read_request_body};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
@@ -88,8 +87,7 @@ async fn update(
     request: Request,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
-    let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, app.body_limit()).await?;
+    let body = read_request_body(&app, request, app.body_limit()).await?;
     let input = find_loaded_input(&app, &caller, &name).await?;
     let before = input.active();
     if before.decoder.plugin().world() == World::Driver {

@@ -3,7 +3,6 @@
 
 use axum::extract::{Request, State};
 use axum::response::Response;
-use hyper::http::request::Parts;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tidegate_base::json;
@@ -16,7 +15,7 @@ use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, schema};
-use tidegate_server::http::request::{json_limits, read_body};
+use tidegate_server::http::request::{json_limits, read_request_body};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
@@ -89,8 +88,7 @@ fn describe_try_script() -> Operation {
 
 async fn try_script(State(app): GatewayExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
-    let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, app.bulk_limit()).await?;
+    let body = read_request_body(&app, request, app.bulk_limit()).await?;
     let _permit = acquire_permit(&app, tenant)?;
     let fields = JsonFields::parse(&body, &json_limits(&app.config))?;
     reject_unknown_fields(&fields.without(&["script", "world"]))?;

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use axum::extract::{Request, State};
 use axum::response::Response;
-use hyper::http::request::Parts;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -34,7 +33,7 @@ use tidegate_server::http::json_response::ok;
 use tidegate_server::http::open_enum::OpenEnum;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::problem::Problem;
-use tidegate_server::http::request::{PathParams, json_limits, read_body};
+use tidegate_server::http::request::{PathParams, json_limits, read_request_body};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
@@ -238,8 +237,7 @@ async fn try_plugin(
     request: Request,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
-    let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, app.bulk_limit()).await?;
+    let body = read_request_body(&app, request, app.bulk_limit()).await?;
     let _permit = acquire_permit(&app, tenant)?;
     let fields = JsonFields::parse(&body, &json_limits(&app.config))?;
     reject_unknown_fields(&fields)?;

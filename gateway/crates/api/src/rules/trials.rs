@@ -11,7 +11,6 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::stream;
 use hyper::header::CONTENT_TYPE;
-use hyper::http::request::Parts;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -32,7 +31,7 @@ use tidegate_server::http::json_response::{ok, to_json};
 use tidegate_server::http::keep_alive::EndlessResponse;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::problem::Problem;
-use tidegate_server::http::request::{BodyLimit, json_limits, query, read_body};
+use tidegate_server::http::request::{BodyLimit, json_limits, query, read_request_body};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 use tokio::runtime::Handle;
@@ -200,10 +199,9 @@ async fn prepare(
     warnings: &mut FieldErrors,
 ) -> Result<Trial, DocumentError> {
     let tenant = &principal.tenant;
-    let (Parts { headers, .. }, body) = request.into_parts();
     let limit =
         BodyLimit { bytes: app.config.limits.bulk_bytes.saturating_mul(2), setting: Some("twice limits.bulk_bytes") };
-    let body = read_body(app, &headers, body, limit).await?;
+    let body = read_request_body(app, request, limit).await?;
     let fields = JsonFields::parse(&body, &json_limits(&app.config))?;
     check_fields(&fields, app.config.limits.body_bytes)?;
     let calendar = match fields.get("site") {

@@ -29,7 +29,7 @@ use tidegate_server::access::{AuthError, Role};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
-use tidegate_server::http::request::{PathParams, json_limits, parameter, query, read_body};
+use tidegate_server::http::request::{PathParams, json_limits, parameter, query, read_body, read_request_body};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
@@ -243,9 +243,8 @@ async fn update_defaults(
     PathParams(tenant): PathParams<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let (Parts { headers, .. }, body) = request.into_parts();
     let tenant = resolve_tenant(&app, &caller, Some(&tenant)).await?;
-    let body = read_body(&app, &headers, body, app.body_limit()).await?;
+    let body = read_request_body(&app, request, app.body_limit()).await?;
     let fields = JsonFields::parse(&body, &json_limits(&app.config))?;
     let _guard = app.account_locks.lock(tenant.clone()).await;
     let settings = apply_settings(app.topics.tenant_settings(&tenant), &fields)?;

@@ -17,7 +17,7 @@ use tidegate_engine::audit;
 use tidegate_engine::backlog::TopicKey;
 use tidegate_server::access::{AuthError, ClientConnection, ConsumerClaims, ConsumerTokenError};
 use tidegate_server::http::caller::{Caller, client_connection};
-use tidegate_server::http::request::{json_limits, parameter, query, read_body};
+use tidegate_server::http::request::{json_limits, parameter, query, read_request_body};
 
 use super::consumer_login::token_topic;
 
@@ -27,8 +27,7 @@ const DEFAULT_LIFETIME_MINUTES: u64 = 1440;
 /// POST `/notification2/token`: issues a token.
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
-    let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, app.body_limit()).await?;
+    let body = read_request_body(&app, request, app.body_limit()).await?;
     let fields = JsonFields::parse(&body, &json_limits(&app.config))?;
     let (claims, lifetime_minutes) = parse_request(&fields, tenant, |name| has_queue(&app, tenant, name))?;
     let claims = ConsumerClaims {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use hyper::header::CACHE_CONTROL;
-use hyper::http::request::Parts;
 use hyper::{StatusCode, Uri};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -18,7 +17,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{created_at, ok};
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::problem::{Problem, ProblemKind};
-use tidegate_server::http::request::{PathParams, json_limits, parameter, query, read_body};
+use tidegate_server::http::request::{PathParams, json_limits, parameter, query, read_request_body};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
@@ -164,8 +163,7 @@ async fn put(
     PathParams(id): PathParams<String>,
     request: Request,
 ) -> Result<Response, Error> {
-    let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, app.body_limit()).await?;
+    let body = read_request_body(&app, request, app.body_limit()).await?;
     let limits = json_limits(&app.config);
     // Ignore read-only fields, so that a GET response can be sent back.
     let fields = JsonFields::parse(&body, &limits)?.without(&["id", "self", "creationTime", "hasKey"]);

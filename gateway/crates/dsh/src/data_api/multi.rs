@@ -7,11 +7,10 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use hyper::HeaderMap;
 use hyper::header::{ACCEPT, CONTENT_TYPE};
-use hyper::http::request::Parts;
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits, for_each_element, write_string};
 use tidegate_server::http::problem::{Problem, ProblemKind};
-use tidegate_server::http::request::{PathParams, read_body};
+use tidegate_server::http::request::{PathParams, read_request_body};
 use tidegate_server::http::response_budget::SafeToRetry;
 use tidegate_server::mqtt::topics::check_filter;
 
@@ -32,8 +31,7 @@ pub(crate) async fn post(
     client: AuthenticatedClient,
     request: Request,
 ) -> Result<Response, Error> {
-    let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, MAX_BODY_BYTES.into()).await?;
+    let body = read_request_body(&app, request, MAX_BODY_BYTES.into()).await?;
     let (encoding, filters) = parse_body(&body).map_err(invalid_request)?;
     let mut response = latest_values_response(&app, &client, encoding, &filters)?;
     response.extensions_mut().insert(SafeToRetry);

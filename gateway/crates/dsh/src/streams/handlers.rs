@@ -5,7 +5,6 @@ use std::sync::Arc;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use hyper::StatusCode;
-use hyper::http::request::Parts;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tidegate_base::json::InvalidInput;
@@ -15,7 +14,7 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{created_at, ok};
 use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
 use tidegate_server::http::problem::{Problem, ProblemKind};
-use tidegate_server::http::request::{PathParams, json_limits, read_body};
+use tidegate_server::http::request::{PathParams, json_limits, read_request_body};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
@@ -124,8 +123,7 @@ async fn put(
     PathParams(name): PathParams<String>,
     request: Request,
 ) -> Result<Response, Error> {
-    let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, app.body_limit()).await?;
+    let body = read_request_body(&app, request, app.body_limit()).await?;
     let (stream, is_new) = store(&app, &name, |current| current.merge_json(&body, &json_limits(&app.config))).await?;
     let rendered = render(&caller, &stream);
     Ok(if is_new { created_at(&rendered.self_url, &rendered) } else { ok(&rendered) })

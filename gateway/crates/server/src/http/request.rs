@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::{FromRequestParts, Path};
+use axum::extract::{FromRequestParts, Path, Request};
 use bytes::{Bytes, BytesMut};
 use futures_util::future::poll_immediate;
 use http_body_util::BodyExt as _;
@@ -89,6 +89,12 @@ pub async fn next_data(body: &mut Body) -> Result<Option<Bytes>, Problem> {
 /// is dropped.
 pub async fn read_body(app: &SharedState, headers: &HeaderMap, body: Body, limit: BodyLimit) -> Result<Bytes, Problem> {
     Ok(strip_byte_order_mark(read_bytes(app, headers, body, limit).await?))
+}
+
+/// Like [`read_body`], for a handler that needs nothing else from the request.
+pub async fn read_request_body(app: &SharedState, request: Request, limit: BodyLimit) -> Result<Bytes, Problem> {
+    let (Parts { headers, .. }, body) = request.into_parts();
+    read_body(app, &headers, body, limit).await
 }
 
 /// Like [`read_body`], but returns the bytes unchanged, for bodies that may be binary.
