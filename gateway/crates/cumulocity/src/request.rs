@@ -1,6 +1,7 @@
 //! Request parsing shared by the Cumulocity APIs.
 
-use axum::extract::FromRequestParts;
+use axum::extract::{FromRequestParts, Request};
+use bytes::Bytes;
 use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
 use hyper::http::Extensions;
@@ -10,6 +11,7 @@ use tidegate_core::error::ApiError;
 use tidegate_core::fields::parse_id;
 use tidegate_core::processing_mode::{ProcessingMode, ProcessingOptions};
 use tidegate_server::http::problem::Problem;
+use tidegate_server::http::request::{BodyLimit, read_body};
 
 /// The id in the third path segment, as in `/inventory/managedObjects/1`. `None` if it is not a valid id.
 pub(crate) struct PathId(pub(crate) Option<u64>);
@@ -19,6 +21,23 @@ impl<S: Sync> FromRequestParts<S> for PathId {
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, !> {
         Ok(Self(parts.uri.path().split('/').nth(3).and_then(parse_id)))
+    }
+}
+
+/// A request that changes data, with its body parsed as `T`.
+pub(crate) struct WriteRequest<T> {
+    pub(crate) headers: HeaderMap,
+    pub(crate) mode: ProcessingOptions,
+    pub(crate) body: T,
+}
+
+impl WriteRequest<Bytes> {
+    /// Checks the processing mode, and then reads the body.
+    pub(crate) async fn read(app: &App, request: Request, limit: BodyLimit) -> Result<Self, ApiError> {
+        let (Parts { headers, extensions, .. }, body) = request.into_parts();
+        let mode = parse_processing_options(&headers, &extensions)?;
+        let body = read_body(app, &headers, body, limit).await?;
+        Ok(Self { headers, mode, body })
     }
 }
 

@@ -3,9 +3,8 @@
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use hyper::header::CONTENT_TYPE;
-use hyper::http::Extensions;
 use hyper::http::request::Parts;
-use hyper::{HeaderMap, StatusCode, Uri};
+use hyper::{StatusCode, Uri};
 use tidegate_base::json::JsonFields;
 use tidegate_core::alarms::alarm;
 use tidegate_core::alarms::alarm::Alarm;
@@ -23,8 +22,8 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::{acquire_list_connection, json_limits, query, read_body};
 
 use super::parameters;
-use crate::device_data::object_api::{ApiObject, ObjectApi, WriteRequest};
-use crate::request::PathId;
+use crate::device_data::object_api::{ApiObject, ObjectApi};
+use crate::request::{PathId, WriteRequest, parse_processing_options};
 
 const API: &ObjectApi = &ObjectApi {
     kind: Alarm::KIND,
@@ -56,7 +55,7 @@ pub(crate) async fn count(State(app): AppState, caller: Caller, uri: Uri) -> Res
 /// POST to `/alarm/alarms/upsert`: updates the open alarm with this source and type, or raises one if there is none.
 pub(crate) async fn upsert(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let increment_count = flag(&query(request.uri()), "incrementCount");
-    let WriteRequest { headers, mode, body } = API.receive_one(&app, request).await?;
+    let WriteRequest { headers, mode, body } = WriteRequest::read(&app, request, app.body_limit()).await?;
     let (limits, max_bytes) = (json_limits(&app.config), app.config.limits.body_bytes);
     let fields = JsonFields::parse(&body, &limits)?;
     let now_ms = app.clock.now_ms();
@@ -100,7 +99,7 @@ pub(crate) async fn update(
     PathId(id): PathId,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let WriteRequest { headers, mode, body: patch } = API.receive_one(&app, request).await?;
+    let WriteRequest { headers, mode, body: patch } = WriteRequest::read(&app, request, app.body_limit()).await?;
     let (tenant, max_bytes) = (&caller.principal.tenant, app.config.limits.body_bytes);
     // The source is immutable. Everything else may change until the lock is held, so the alarm is loaded again.
     let Alarm { source, .. } = API.load_authorized(&app, &caller, API.admin_role, id).await?;
@@ -122,7 +121,7 @@ pub(crate) async fn update(
 pub(crate) async fn update_all(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
     let (Parts { headers, extensions, uri, .. }, body) = request.into_parts();
-    let mode = API.mode(&headers, &extensions)?;
+    let mode = parse_processing_options(&headers, &extensions)?;
     let filter = API.parse_update_filter(&app, &query(&uri))?;
     if (ObjectFilter { revert: false, ..filter.clone() }) == ObjectFilter::default() {
         return Err(ApiError::unprocessable("At least one query parameter is needed to select alarms."));
@@ -143,16 +142,10 @@ pub(crate) async fn update_all(State(app): AppState, caller: Caller, request: Re
 }
 
 /// DELETE: deletes all matching alarms. Their devices are updated, but no alarm notifications are sent.
-pub(crate) async fn delete_all(
-    State(app): AppState,
-    caller: Caller,
-    uri: Uri,
-    headers: HeaderMap,
-    extensions: Extensions,
-) -> Result<Response, ApiError> {
+pub(crate) async fn delete_all(State(app): AppState, caller: Caller, parts: Parts) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
-    let mode = API.mode(&headers, &extensions)?;
-    let filter = API.parse_delete_filter(&app, &query(&uri))?;
+    let mode = parse_processing_options(&parts.headers, &parts.extensions)?;
+    let filter = API.parse_delete_filter(&app, &query(&parts.uri))?;
     API.audit_deletion(&app, tenant, &mode, filter.source);
     let mut chunks = AlarmChunks::new(&app, tenant, filter).await?;
     while mode.stores()

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
-use hyper::http::Extensions;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 use serde_json::json;
@@ -154,15 +153,14 @@ pub(crate) async fn delete(
     State(app): AppState,
     caller: Caller,
     PathId(id): PathId,
-    uri: Uri,
-    headers: HeaderMap,
+    parts: Parts,
 ) -> Result<Response, ApiError> {
     ownership::require(&app, &caller, Role::InventoryAdmin, id).await?;
     let object = load(&app, &caller.principal.tenant, id).await?;
     if !app.binaries.exists(object.id).await? {
         return Err(not_found());
     }
-    handlers::delete(State(app), caller, PathId(id), uri, headers, Extensions::new()).await
+    handlers::delete(State(app), caller, PathId(id), parts).await
 }
 
 /// GET: lists a page, filtered by `ids`, `type` and `owner`. The response always includes the number of pages.

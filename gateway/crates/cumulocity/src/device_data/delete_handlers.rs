@@ -2,8 +2,8 @@
 
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use hyper::http::Extensions;
-use hyper::{HeaderMap, StatusCode, Uri};
+use hyper::StatusCode;
+use hyper::http::request::Parts;
 use tidegate_core::AppState;
 use tidegate_core::device_data::deletion::DeletableObject;
 use tidegate_core::error::ApiError;
@@ -11,18 +11,17 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::query;
 
 use super::object_api::ApiObject;
-use crate::request::PathId;
+use crate::request::{PathId, parse_processing_options};
 
 /// DELETE: deletes one object.
 pub(crate) async fn delete<T: ApiObject + DeletableObject>(
     State(app): AppState,
     caller: Caller,
     PathId(id): PathId,
-    headers: HeaderMap,
-    extensions: Extensions,
+    parts: Parts,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
-    let mode = T::API.mode(&headers, &extensions)?;
+    let mode = parse_processing_options(&parts.headers, &parts.extensions)?;
     T::API.audit_deletion(&app, tenant, &mode, None);
     T::delete_one(&app, tenant, mode, T::API.id(id)?).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
@@ -32,13 +31,11 @@ pub(crate) async fn delete<T: ApiObject + DeletableObject>(
 pub(crate) async fn delete_all<T: ApiObject + DeletableObject>(
     State(app): AppState,
     caller: Caller,
-    uri: Uri,
-    headers: HeaderMap,
-    extensions: Extensions,
+    parts: Parts,
 ) -> Result<Response, ApiError> {
     let principal = &caller.principal;
-    let mode = T::API.mode(&headers, &extensions)?;
-    let filter = T::API.parse_delete_filter(&app, &query(&uri))?;
+    let mode = parse_processing_options(&parts.headers, &parts.extensions)?;
+    let filter = T::API.parse_delete_filter(&app, &query(&parts.uri))?;
     T::API.audit_deletion(&app, &principal.tenant, &mode, filter.source);
     T::delete_matching(&app, &principal.tenant, mode, filter).await?;
     Ok(StatusCode::NO_CONTENT.into_response())

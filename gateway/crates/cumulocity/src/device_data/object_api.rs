@@ -6,7 +6,6 @@ use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
 use hyper::header::CONTENT_TYPE;
-use hyper::http::Extensions;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode};
 use serde_json::json;
@@ -25,10 +24,10 @@ use tidegate_core::response::WriteResponse;
 use tidegate_engine::audit;
 use tidegate_server::http::body_budget::BodyReservation;
 use tidegate_server::http::caller::Caller;
-use tidegate_server::http::request::{json_limits, read_body, read_with_reservation};
+use tidegate_server::http::request::{json_limits, read_with_reservation};
 
 use super::list_parameters::reject_empty_parameters;
-use crate::request::{check_single_object_size, parse_processing_options};
+use crate::request::{WriteRequest, check_single_object_size, parse_processing_options};
 
 /// The description of one REST API. It dereferences to the kind of its objects.
 pub(crate) struct ObjectApi {
@@ -65,13 +64,6 @@ pub(crate) trait ApiObject: DeviceObject {
     }
 }
 
-/// A request that changes data, with its body parsed as `T`.
-pub(crate) struct WriteRequest<T> {
-    pub(crate) headers: HeaderMap,
-    pub(crate) mode: ProcessingOptions,
-    pub(crate) body: T,
-}
-
 impl ObjectApi {
     /// Describes a deletion for the audit log. The entry's request has the id or the rest of the filter.
     pub(crate) fn audit_deletion(&self, app: &App, tenant: &Tenant, mode: &ProcessingOptions, source: Option<u64>) {
@@ -83,11 +75,6 @@ impl ObjectApi {
         audit::action("delete", "history", device.as_deref().unwrap_or(data), || json!({"data": data}));
     }
 
-    /// Returns the request's processing mode.
-    pub(crate) fn mode(&self, headers: &HeaderMap, extensions: &Extensions) -> Result<ProcessingOptions, ApiError> {
-        parse_processing_options(headers, extensions)
-    }
-
     /// Reads a POST of one object or many. Hold the returned memory reservation until the response is ready.
     pub(crate) async fn receive<T>(
         &self,
@@ -96,7 +83,7 @@ impl ObjectApi {
         parse_one: impl Fn(&JsonFields<'_>) -> Result<T, InvalidInput>,
     ) -> Result<(WriteRequest<PostedObjects<T>>, BodyReservation), ApiError> {
         let (Parts { headers, extensions, .. }, body) = request.into_parts();
-        let mode = self.mode(&headers, &extensions)?;
+        let mode = parse_processing_options(&headers, &extensions)?;
         let (body, reservation) = read_with_reservation(app, &headers, body, app.bulk_limit()).await?;
         let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let posted = parse_posted(content_type, &body, &json_limits(&app.config), &self.names, parse_one)?;
@@ -104,14 +91,6 @@ impl ObjectApi {
             check_single_object_size(app, &body)?;
         }
         Ok((WriteRequest { headers, mode, body: posted }, reservation))
-    }
-
-    /// Reads a request that creates or updates one object. The caller must authorize it once the source is known.
-    pub(crate) async fn receive_one(&self, app: &App, request: Request) -> Result<WriteRequest<Bytes>, ApiError> {
-        let (Parts { headers, extensions, .. }, body) = request.into_parts();
-        let mode = self.mode(&headers, &extensions)?;
-        let body = read_body(app, &headers, body, app.body_limit()).await?;
-        Ok(WriteRequest { headers, mode, body })
     }
 
     /// Builds the response to a POST from the ids and bodies of the created objects.

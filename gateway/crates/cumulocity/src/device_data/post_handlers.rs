@@ -9,7 +9,8 @@ use tidegate_core::device_data::submission::submit;
 use tidegate_core::error::ApiError;
 use tidegate_server::http::caller::Caller;
 
-use super::object_api::{ApiObject, WriteRequest};
+use super::object_api::ApiObject;
+use crate::request::WriteRequest;
 
 /// POST: creates one object or many.
 pub(crate) async fn create<T: Ingestible + ApiObject>(

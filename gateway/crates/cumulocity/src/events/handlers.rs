@@ -14,8 +14,8 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::request::json_limits;
 
 use super::parameters;
-use crate::device_data::object_api::{ApiObject, ObjectApi, WriteRequest};
-use crate::request::PathId;
+use crate::device_data::object_api::{ApiObject, ObjectApi};
+use crate::request::{PathId, WriteRequest};
 
 const API: &ObjectApi = &ObjectApi {
     kind: Event::KIND,
@@ -35,7 +35,7 @@ pub(crate) async fn update(
     PathId(id): PathId,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let WriteRequest { headers, mode, body: patch } = API.receive_one(&app, request).await?;
+    let WriteRequest { headers, mode, body: patch } = WriteRequest::read(&app, request, app.body_limit()).await?;
     let max_bytes = app.config.limits.body_bytes;
     let _lock = app.object_locks.lock(API.id(id)?).await;
     let before: Event = API.load_authorized(&app, &caller, API.admin_role, id).await?;

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use axum::extract::{FromRequestParts, Request, State};
 use axum::response::{IntoResponse, Response};
 use hyper::header::CONTENT_TYPE;
-use hyper::http::Extensions;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 use tidegate_base::json::InvalidInput;
@@ -32,7 +31,7 @@ use super::child_references::{ChildPost, ReferenceOptions, push_reference};
 use super::handlers::{PATH, created_response, invalid_filter_error, push_object, render_page};
 use super::search::InventoryFilter;
 use super::{child_references as children, search};
-use crate::request::parse_processing_options;
+use crate::request::{WriteRequest, parse_processing_options};
 
 /// The request path of a collection of children, or of one child.
 pub(crate) struct ChildPath {
@@ -87,9 +86,7 @@ pub(crate) async fn create(
     request: Request,
 ) -> Result<Response, ApiError> {
     ownership::require(&app, &caller, Role::InventoryAdmin, path.parent).await?;
-    let (Parts { headers, extensions, .. }, body) = request.into_parts();
-    let mode = parse_processing_options(&headers, &extensions)?;
-    let body = read_body(&app, &headers, body, app.body_limit()).await?;
+    let WriteRequest { headers, mode, body } = WriteRequest::read(&app, request, app.body_limit()).await?;
     let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let posted = children::parse_posted(content_type, &body, &json_limits(&app.config))?;
     let tenant = &caller.principal.tenant;
@@ -211,11 +208,10 @@ pub(crate) async fn delete(
     State(app): AppState,
     caller: Caller,
     path: ChildPath,
-    headers: HeaderMap,
-    extensions: Extensions,
+    parts: Parts,
 ) -> Result<Response, ApiError> {
     ownership::require(&app, &caller, Role::InventoryAdmin, path.parent.into_iter().chain(path.child)).await?;
-    check_mode(&parse_processing_options(&headers, &extensions)?)?;
+    check_mode(&parse_processing_options(&parts.headers, &parts.extensions)?)?;
     let child = path.child.ok_or_else(not_found)?;
     let tenant = &caller.principal.tenant;
     let parent = path.require_parent(&app, tenant)?;

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use hyper::header::CONTENT_TYPE;
-use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode};
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
 use tidegate_base::message::Action;
@@ -23,11 +22,11 @@ use tidegate_core::response::WriteResponse;
 use tidegate_core::{App, AppState};
 use tidegate_engine::writer::{Change, WriteError};
 use tidegate_server::http::caller::Caller;
-use tidegate_server::http::request::{json_limits, read_body};
+use tidegate_server::http::request::json_limits;
 
 use super::child_references::ReferenceOptions;
 use super::handlers::{PATH, created_response, push_object, render_page};
-use crate::request::{check_single_object_size, parse_processing_options};
+use crate::request::{WriteRequest, check_single_object_size};
 
 /// The field that holds a collection's objects.
 const ARRAY_FIELD: &str = "managedObjects";
@@ -38,9 +37,7 @@ const MAX_BULK_CREATE: usize = 50;
 
 /// POST: creates one object or many.
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
-    let (Parts { headers, extensions, .. }, body) = request.into_parts();
-    let mode = parse_processing_options(&headers, &extensions)?;
-    let body = read_body(&app, &headers, body, app.bulk_limit()).await?;
+    let WriteRequest { headers, mode, body } = WriteRequest::read(&app, request, app.bulk_limit()).await?;
     let limits = json_limits(&app.config);
     let fields = JsonFields::parse(&body, &limits)?;
     let owner = &caller.principal.user;
@@ -61,10 +58,8 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
 /// PUT: atomically updates the objects that the body identifies by id.
 pub(crate) async fn update(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
-    let (Parts { headers, extensions, .. }, body) = request.into_parts();
-    let mode = parse_processing_options(&headers, &extensions)?;
+    let WriteRequest { headers, mode, body } = WriteRequest::read(&app, request, app.bulk_limit()).await?;
     let (limits, config) = (json_limits(&app.config), &app.config.limits);
-    let body = read_body(&app, &headers, body, app.bulk_limit()).await?;
     let fields = JsonFields::parse(&body, &limits)?;
     let patches = parse_items(&fields, limits.elements, &limits, |item| {
         let id = item.get("id").ok_or_else(|| InvalidInput::new("id", "is missing"))?;

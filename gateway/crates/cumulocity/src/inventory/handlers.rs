@@ -3,7 +3,6 @@
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use hyper::header::CONTENT_TYPE;
-use hyper::http::Extensions;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 use tidegate_base::json::InvalidInput;
@@ -23,12 +22,12 @@ use tidegate_core::{App, AppState, ownership};
 use tidegate_server::access::Role;
 use tidegate_server::access::accounts::{AccountError, UserTable};
 use tidegate_server::http::caller::Caller;
-use tidegate_server::http::request::{query, read_body};
+use tidegate_server::http::request::query;
 
 use super::child_references::ReferenceOptions;
 use super::search;
 use super::search::InventoryFilter;
-use crate::request::{PathId, parse_processing_options};
+use crate::request::{PathId, WriteRequest, parse_processing_options};
 
 pub(crate) const PATH: &str = "/inventory/managedObjects";
 
@@ -158,9 +157,7 @@ pub(crate) async fn update(
     request: Request,
 ) -> Result<Response, ApiError> {
     ownership::require(&app, &caller, Role::InventoryAdmin, id).await?;
-    let (Parts { headers, extensions, .. }, body) = request.into_parts();
-    let mode = parse_processing_options(&headers, &extensions)?;
-    let patch = read_body(&app, &headers, body, app.body_limit()).await?;
+    let WriteRequest { headers, mode, body: patch } = WriteRequest::read(&app, request, app.body_limit()).await?;
     let outcome = update_object(&app, &caller, mode, id.ok_or_else(not_found)?, &patch).await?;
     let response = WriteResponse { status: StatusCode::OK, location: None, media_name: "managedobject" };
     Ok(response.respond(&headers, || {
@@ -180,13 +177,11 @@ pub(crate) async fn delete(
     State(app): AppState,
     caller: Caller,
     PathId(id): PathId,
-    uri: Uri,
-    headers: HeaderMap,
-    extensions: Extensions,
+    parts: Parts,
 ) -> Result<Response, ApiError> {
     ownership::require(&app, &caller, Role::InventoryAdmin, id).await?;
-    let mode = parse_processing_options(&headers, &extensions)?;
-    let query = query(&uri);
+    let mode = parse_processing_options(&parts.headers, &parts.extensions)?;
+    let query = query(&parts.uri);
     let options = CascadeOptions { cascade: flag(&query, "cascade"), force: flag(&query, "forceCascade") };
     let id = id.ok_or_else(not_found)?;
     let deleted = delete_with_descendants(&app, &caller, mode, id, options, TargetLossPolicy::default()).await;

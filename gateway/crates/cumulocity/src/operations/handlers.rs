@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use hyper::http::Extensions;
+use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 use tidegate_core::device_data::deletion::DeletableObject as _;
 use tidegate_core::device_data::filter::ObjectFilter;
@@ -25,8 +25,8 @@ use tidegate_server::http::request::{json_limits, query};
 use super::{agents, parameters};
 use crate::device_data::get_handlers::ObjectPage;
 use crate::device_data::list_parameters::non_empty_parameter;
-use crate::device_data::object_api::{ApiObject, ObjectApi, WriteRequest};
-use crate::request::PathId;
+use crate::device_data::object_api::{ApiObject, ObjectApi};
+use crate::request::{PathId, WriteRequest, parse_processing_options};
 
 const API: &ObjectApi = &ObjectApi {
     kind: Operation::KIND,
@@ -67,16 +67,10 @@ pub(crate) async fn list(
 }
 
 /// DELETE: deletes all operations that match the query parameters.
-pub(crate) async fn delete_all(
-    State(app): AppState,
-    caller: Caller,
-    uri: Uri,
-    headers: HeaderMap,
-    extensions: Extensions,
-) -> Result<Response, ApiError> {
+pub(crate) async fn delete_all(State(app): AppState, caller: Caller, parts: Parts) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
-    let mode = API.mode(&headers, &extensions)?;
-    let query = query(&uri);
+    let mode = parse_processing_options(&parts.headers, &parts.extensions)?;
+    let query = query(&parts.uri);
     let filter = agents::restrict_to_agent(&app, &query, API.parse_delete_filter(&app, &query)?).await?;
     if mode.stores() {
         cancel_matching_commands(&app, &caller, &filter).await?;
@@ -101,7 +95,7 @@ async fn cancel_matching_commands(app: &App, caller: &Caller, filter: &ObjectFil
 
 /// POST: creates an operation.
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
-    let WriteRequest { headers, mode, body } = API.receive_one(&app, request).await?;
+    let WriteRequest { headers, mode, body } = WriteRequest::read(&app, request, app.body_limit()).await?;
     let (id, body) = create_operation(&app, &caller, mode, &body).await?;
     let location = Some(format!("{}{}/{id}", caller.base_url, API.path));
     let response = WriteResponse { status: StatusCode::CREATED, location, media_name: API.names.singular };
@@ -115,7 +109,7 @@ pub(crate) async fn update(
     PathId(id): PathId,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let WriteRequest { headers, mode, body: patch } = API.receive_one(&app, request).await?;
+    let WriteRequest { headers, mode, body: patch } = WriteRequest::read(&app, request, app.body_limit()).await?;
     let max_bytes = app.config.limits.body_bytes;
     let _lock = app.object_locks.lock(API.id(id)?).await;
     let before: Operation = API.load_authorized(&app, &caller, API.admin_role, id).await?;
