@@ -14,7 +14,6 @@ use tidegate_base::time::timestamps;
 use tidegate_core::data_guard::{DataOwner, may_read_message};
 use tidegate_core::error::ApiError;
 use tidegate_core::fields::parse_id;
-use tidegate_core::paging::PageRequest;
 use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_core::response::read_response;
 use tidegate_engine::audit;
@@ -29,7 +28,7 @@ use tidegate_server::http::route_access::Access;
 use super::outputs::ROLE;
 use super::outputs::bodies::OutputAttempt;
 use super::outputs::handlers::{TAG, output_route};
-use super::support::pagination::page_body;
+use super::support::pagination::ListRequest;
 use super::support::receivers::{Receiver, ReceiverPath, consumer_route, find_consumer};
 
 /// The fields that dead letters and held messages share.
@@ -165,18 +164,16 @@ async fn list(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let owner = Receiver::find(&app, &caller, &path)?;
-    let query = query(&uri);
-    let page = PageRequest::parse(&query)?;
-    let stored = owner.letters().list(page.offset(), page.size).await?;
+    let list = ListRequest::parse(&caller, &uri)?;
+    let stored = owner.letters().list(list.page.offset(), list.page.size).await?;
     let items = stored.into_iter().map(|letter| DeadLetter {
         message: StoredMessage::new(letter.message_id, &letter.frame),
         time: timestamps::format_ms(letter.time_ms),
         error: letter.error,
     });
     let items = items.filter(|letter| may_read_message(&caller.principal, &letter.message.notification));
-    let url = format!("{}{}", caller.base_url, uri.path());
     let total = owner.letters().totals().count as usize;
-    let body = page_body(&url, &query, "deadLetters", page, total, items);
+    let body = list.render("deadLetters", total, items);
     Ok(read_response(&headers, "deadlettercollection", body))
 }
 

@@ -14,7 +14,6 @@ use tidegate_base::json::{InvalidInput, JsonFields};
 use tidegate_base::message::Tenant;
 use tidegate_base::time::timestamps;
 use tidegate_core::error::ApiError;
-use tidegate_core::paging::PageRequest;
 use tidegate_core::parameters::{parameter, reject_unknown_parameters};
 use tidegate_core::response::read_response;
 use tidegate_core::subscriptions::queues;
@@ -29,7 +28,7 @@ use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 use tidegate_store::{Store, StoreError};
 
-use crate::support::pagination::page_body;
+use crate::support::pagination::ListRequest;
 use crate::support::rule_targets::{IGNORE_UNCONFIRMED, ignore_unconfirmed_parameter, parse_loss_policy};
 use crate::users::store_account;
 
@@ -167,14 +166,12 @@ async fn list(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     require_tenant_manager(&caller)?;
-    let query = query(&uri);
-    let page = PageRequest::parse(&query)?;
+    let list = ListRequest::parse(&caller, &uri)?;
     let tenants = tenant_table(&app);
-    let rows = tenants.list(page.offset(), u64::from(page.size)).await?;
+    let rows = tenants.list(list.page.offset(), u64::from(list.page.size)).await?;
     let total = tenants.count().await? as usize;
     let items = rows.iter().map(|row| TenantResponse::new(&caller, row));
-    let url = format!("{}{TENANTS_PATH}", caller.base_url);
-    let body = page_body(&url, &query, "tenants", page, total, items);
+    let body = list.render("tenants", total, items);
     Ok(read_response(&headers, "tenantcollection", body))
 }
 

@@ -13,7 +13,7 @@ use tidegate_base::json::{InvalidInput, JsonFields};
 use tidegate_base::message::Tenant;
 use tidegate_broker::TopicPermissions;
 use tidegate_core::error::ApiError;
-use tidegate_core::paging::{MAX_PAGE_SIZE, PageRequest, render_json_page};
+use tidegate_core::paging::MAX_PAGE_SIZE;
 use tidegate_core::response::{WriteResponse, read_response};
 use tidegate_feature::lock_outs::lock_out;
 use tidegate_feature::{Gateway, GatewayExtractor, GatewayRoute};
@@ -21,10 +21,12 @@ use tidegate_server::access::accounts::{Account, UserFields, UserTable};
 use tidegate_server::access::{AccountId, AuthError, Principal, Role, Roles, UserRow, generate_password, is_guest};
 use tidegate_server::http::caller::{Caller, client_connection};
 use tidegate_server::http::methods;
-use tidegate_server::http::request::{PathParams, encode_path_segment, json_limits, parameter, query, read_body};
+use tidegate_server::http::request::{PathParams, encode_path_segment, json_limits, parameter, read_body};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::route;
 use tidegate_store::Statement;
+
+use crate::support::pagination::ListRequest;
 
 /// POST `/user/{tenant}/users`: creates a user.
 pub(crate) async fn create(
@@ -107,15 +109,14 @@ pub(crate) async fn list(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let tenant = own_tenant(&caller, &tenant)?;
-    let query = query(&uri);
-    let page = PageRequest::parse(&query)?;
+    let mut list = ListRequest::parse(&caller, &uri)?;
     let users = user_table(&app, tenant);
-    let prefix = parameter(&query, "username").unwrap_or_default();
-    let accounts = users.list(prefix, page.offset(), u64::from(page.size)).await?;
-    let rendered = accounts.iter().map(|account| render(&caller, account)).collect();
-    let url = format!("{}/user/{tenant}/users", caller.base_url);
-    let body = render_json_page(&url, &query, "users", page, rendered, users.count(prefix).await?);
-    Ok(read_response(&headers, "usercollection", body))
+    let prefix = parameter(&list.query, "username").unwrap_or_default();
+    let accounts = users.list(prefix, list.page.offset(), u64::from(list.page.size)).await?;
+    let total = users.count(prefix).await? as usize;
+    let rendered = accounts.iter().map(|account| render(&caller, account));
+    list.url = format!("{}/user/{tenant}/users", caller.base_url);
+    Ok(read_response(&headers, "usercollection", list.render("users", total, rendered)))
 }
 
 /// GET `/user/{tenant}/users/{id}` and `/user/{tenant}/userByName/{id}`. They are equivalent, since a user's id is its
@@ -254,14 +255,13 @@ async fn change_password(
 
 /// GET `/user/roles`: lists the roles that the caller's tenant can grant, on a single page.
 pub(crate) async fn list_roles(caller: Caller, uri: Uri, headers: HeaderMap) -> Result<Response, ApiError> {
-    let query = query(&uri);
-    let page = PageRequest { size: MAX_PAGE_SIZE, ..PageRequest::parse(&query)? };
+    let mut list = ListRequest::parse(&caller, &uri)?;
+    list.page.size = MAX_PAGE_SIZE;
     let roles = Roles::all_for_tenant(&caller.principal.tenant);
     let roles: Vec<_> = roles.iter().map(|role| describe_role(&caller, role)).collect();
-    let total = roles.len() as u64;
-    let page_roles = if page.current == 1 { roles } else { Vec::new() };
-    let url = format!("{}/user/roles", caller.base_url);
-    Ok(read_response(&headers, "rolecollection", render_json_page(&url, &query, "roles", page, page_roles, total)))
+    let total = roles.len();
+    let page_roles = if list.page.current == 1 { roles } else { Vec::new() };
+    Ok(read_response(&headers, "rolecollection", list.render("roles", total, page_roles)))
 }
 
 /// GET `/user/roles/{id}`.

@@ -21,6 +21,7 @@ use hyper::{HeaderMap, StatusCode, Uri};
 use serde_json::{Value, json};
 use sqlx::Row as _;
 use sqlx::sqlite::SqliteRow;
+use tidegate_api::support::pagination::ListRequest;
 use tidegate_api::users::{store_account, user_table};
 use tidegate_base::json;
 use tidegate_base::json::{InvalidInput, JsonFields};
@@ -28,7 +29,6 @@ use tidegate_base::message::Tenant;
 use tidegate_base::time::timestamps;
 use tidegate_core::error::ApiError;
 use tidegate_core::fields::scalar_text;
-use tidegate_core::paging::{PageRequest, render_json_page};
 use tidegate_core::response::{WriteResponse, read_response};
 use tidegate_engine::audit;
 use tidegate_feature::{Gateway, GatewayExtractor, GatewayRoute};
@@ -37,7 +37,7 @@ use tidegate_server::access::{Role, Roles, check_user_name, generate_password, u
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::methods;
-use tidegate_server::http::request::{PathParams, encode_path_segment, json_limits, query, read_body};
+use tidegate_server::http::request::{PathParams, encode_path_segment, json_limits, read_body};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::route;
 use tidegate_store::{Statement, Value as Bound};
@@ -137,22 +137,21 @@ pub(crate) async fn list(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
-    let query = query(&uri);
-    let page = PageRequest::parse(&query)?;
+    let list = ListRequest::parse(&caller, &uri)?;
     let rows = sqlx::query(
         "SELECT id, status, token, owner, created, body FROM new_device WHERE tenant = ? AND status <> ?
          ORDER BY created DESC, id LIMIT ? OFFSET ?",
     )
     .bind(tenant.as_str())
     .bind(LOCKED_OUT)
-    .bind(i64::from(page.size))
-    .bind(page.offset().cast_signed())
+    .bind(i64::from(list.page.size))
+    .bind(list.page.offset().cast_signed())
     .fetch_all(&app.store)
     .await?;
     let devices = rows.iter().map(NewDeviceRequest::from_row).collect::<sqlx::Result<Vec<_>>>()?;
-    let rendered = devices.iter().map(|device| render(&caller, device)).collect();
-    let url = format!("{}{PATH}", caller.base_url);
-    let body = render_json_page(&url, &query, "newDeviceRequests", page, rendered, count_requests(&app, tenant).await?);
+    let total = count_requests(&app, tenant).await? as usize;
+    let rendered = devices.iter().map(|device| render(&caller, device));
+    let body = list.render("newDeviceRequests", total, rendered);
     Ok(read_response(&headers, "newdevicerequestcollection", body))
 }
 

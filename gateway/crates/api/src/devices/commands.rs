@@ -22,13 +22,13 @@ use tidegate_core::fields::parse_id;
 use tidegate_core::operations::executor::COMMAND_FRAGMENT;
 use tidegate_core::operations::operation::Operation as DeviceOperation;
 use tidegate_core::operations::storage::cancel_command;
-use tidegate_core::paging::{MAX_PAGE_BYTES, PageEnvelope, PageRequest};
+use tidegate_core::paging::MAX_PAGE_BYTES;
 use tidegate_feature::{Gateway, GatewayExtractor, GatewayRoute};
 use tidegate_input::command::{CommandIssuer, CommandView, NumberUnits, RequestUnit, parse_set_request};
 use tidegate_plugin::DeviceValue;
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
-use tidegate_server::http::json_response::{ok, ok_serialized, write_json};
+use tidegate_server::http::json_response::{ok, ok_serialized};
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{
     PathParams, acquire_list_connection, json_limits, parameter, query, read_request_body,
@@ -38,6 +38,7 @@ use tidegate_server::http::routes::HttpRoute;
 
 use super::value_deletion::{describe_remove_value, remove_value};
 use super::{DEVICES_PATH, TAG, device_address, non_empty_segment};
+use crate::support::pagination::ListRequest;
 
 const MAX_WAIT_SECONDS: u64 = 20;
 
@@ -114,21 +115,16 @@ async fn list_commands(
     uri: Uri,
 ) -> Result<Response, ApiError> {
     let device = find_device(&app, &caller, &address).await?;
-    let query = query(&uri);
-    let page = PageRequest::parse(&query)?;
+    let mut list = ListRequest::parse(&caller, &uri)?;
     let fragment = Some(COMMAND_FRAGMENT.into());
     let filter = ObjectFilter { source: Some(device), fragment, revert: true, ..ObjectFilter::default() };
     let units = number_units(&app, &caller.principal.tenant, device).await;
     let mut store = acquire_list_connection(&app).await?;
     let tenant = caller.principal.tenant.as_str();
-    let found = list::list::<DeviceOperation>(&mut store, tenant, &filter, &page, MAX_PAGE_BYTES).await?;
-    let url = commands_url(&caller, device);
-    let envelope =
-        PageEnvelope { url: &url, query: &query, name: "commands", page, has_more: found.has_more, total: found.total };
+    let found = list::list::<DeviceOperation>(&mut store, tenant, &filter, &list.page, MAX_PAGE_BYTES).await?;
+    list.url = commands_url(&caller, device);
     let commands = found.objects.iter().filter_map(|operation| shown_command(&app, &units, operation));
-    let mut body = Vec::new();
-    envelope.render(commands, |command, out| write_json(&command, out), &mut body);
-    Ok(ok_serialized(body))
+    Ok(ok_serialized(list.render_page("commands", found.has_more, found.total, commands)))
 }
 
 fn describe_show() -> Operation {

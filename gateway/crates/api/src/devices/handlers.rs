@@ -16,13 +16,12 @@ use tidegate_core::devices::update::update_object;
 use tidegate_core::devices::{listing, status};
 use tidegate_core::error::ApiError;
 use tidegate_core::fields::parse_ids;
-use tidegate_core::paging::{PageEnvelope, PageRequest};
 use tidegate_core::parameters::{flag, parse_flag};
 use tidegate_core::processing_mode::ProcessingOptions;
 use tidegate_feature::{Gateway, GatewayExtractor, GatewayRoute};
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
-use tidegate_server::http::json_response::{ok, ok_serialized, write_json};
+use tidegate_server::http::json_response::{ok, ok_serialized};
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, json_limits, parameter, query, read_request_body};
 use tidegate_server::http::route_access::Access;
@@ -30,6 +29,7 @@ use tidegate_server::http::routes::HttpRoute;
 
 use super::desired_values::DesiredValues;
 use super::{DEVICES_PATH, Device, TAG, device_address, settings};
+use crate::support::pagination::ListRequest;
 use crate::support::rule_targets::{check_rules_parameter, ignore_unconfirmed_parameter, parse_loss_policy};
 
 const VALUES_NOTE: &str = "`values` also requires `ROLE_MEASUREMENT_READ`, unless the caller owns the device.";
@@ -78,35 +78,29 @@ fn describe_list() -> Operation {
 
 async fn list(State(app): GatewayExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
-    let query = query(&uri);
-    let page = PageRequest::parse(&query)?;
-    let search = parameter(&query, "search").unwrap_or_default();
-    let mut ids = parameter(&query, "ids").map(parse_ids).transpose()?;
-    if parse_flag(&query, "offline")? {
+    let list = ListRequest::parse(&caller, &uri)?;
+    let search = parameter(&list.query, "search").unwrap_or_default();
+    let mut ids = parameter(&list.query, "ids").map(parse_ids).transpose()?;
+    if parse_flag(&list.query, "offline")? {
         let mut offline = status::offline_ids(&app, tenant).await?;
         offline.retain(|id| ids.as_ref().is_none_or(|ids| ids.contains(id)));
         ids = Some(offline);
     }
-    let excluded = if parse_flag(&query, "visible")? { hidden_ids(&app, tenant).await? } else { Vec::new() };
+    let excluded = if parse_flag(&list.query, "visible")? { hidden_ids(&app, tenant).await? } else { Vec::new() };
     let announced_areas = app.inputs.announced_areas(tenant);
     let filter = DeviceFilter { search, ids: ids.as_ref(), excluded: &excluded, announced_areas: &announced_areas };
-    let found = if parse_flag(&query, "byArea")? {
-        listing::list_by_area(&app, tenant, &filter, page).await?
+    let found = if parse_flag(&list.query, "byArea")? {
+        listing::list_by_area(&app, tenant, &filter, list.page).await?
     } else {
-        listing::list(&app, tenant, &filter, page).await?
+        listing::list(&app, tenant, &filter, list.page).await?
     };
-    let url = format!("{}{DEVICES_PATH}", caller.base_url);
-    let envelope =
-        PageEnvelope { url: &url, query: &query, name: "devices", page, has_more: found.has_more, total: found.total };
     let mut devices = Vec::with_capacity(found.objects.len());
     for device in status::load(&app, &caller, found.objects).await? {
         let routes = app.inputs.shown_settables(tenant, device.id).await?;
         let announced = app.inputs.announced_details(tenant, device.id);
         devices.push(Device::new(device, &routes, announced));
     }
-    let mut body = Vec::new();
-    envelope.render(devices, |device, out| write_json(&device, out), &mut body);
-    Ok(ok_serialized(body))
+    Ok(ok_serialized(list.render_page("devices", found.has_more, found.total, devices)))
 }
 
 fn describe_get() -> Operation {

@@ -12,7 +12,6 @@ use tidegate_core::devices::settings::DeviceSettings;
 use tidegate_core::devices::settings::changes::{SettingsEdit, SettingsTarget};
 use tidegate_core::devices::settings::unit_changes::UnchangedRange;
 use tidegate_core::error::ApiError;
-use tidegate_core::paging::PageRequest;
 use tidegate_core::parameters::parse_flag;
 use tidegate_feature::site_file::field_errors::{FieldError, into_fields};
 use tidegate_feature::{Gateway, GatewayExtractor, GatewayRoute};
@@ -28,7 +27,7 @@ use super::command_units::assume_units_of_commands;
 use super::settings_checks::{inconvertible_units, rule_conflicts, unreported_values};
 use super::{DEVICE_SETTINGS_PATH, TAG, device_address};
 use crate::rules::range_checks::ValueRanges;
-use crate::support::pagination::{page_response, paginate};
+use crate::support::pagination::{ListRequest, paginate};
 use crate::support::request_body::read_object;
 
 /// What responses add to the settings. A client may send back what it has read.
@@ -85,16 +84,14 @@ fn describe_list() -> Operation {
 
 async fn list(State(app): GatewayExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
-    let query = query(&uri);
-    let page = PageRequest::parse(&query)?;
+    let list = ListRequest::parse(&caller, &uri)?;
     let all = app.device_settings.list(tenant);
     let total = all.len();
     let mut items = Vec::new();
-    for (address, settings) in paginate(all, page) {
+    for (address, settings) in paginate(all, list.page) {
         items.push(StoredDeviceSettings::new(&app, tenant, address, &settings).await?);
     }
-    let url = format!("{}{DEVICE_SETTINGS_PATH}", caller.base_url);
-    Ok(page_response(&url, &query, "settings", page, total, items))
+    Ok(list.respond("settings", total, items))
 }
 
 fn describe_get() -> Operation {

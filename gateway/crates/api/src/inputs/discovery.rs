@@ -10,7 +10,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::json::InvalidInput;
 use tidegate_core::error::ApiError;
-use tidegate_core::paging::PageRequest;
 use tidegate_feature::{GatewayExtractor, GatewayRoute};
 use tidegate_input::{CatalogEntry, Discovery, DiscoveryCounts, DiscoveryFormat, EntryState, Input};
 use tidegate_server::access::Role;
@@ -18,12 +17,12 @@ use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::open_enum::OpenEnum;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
-use tidegate_server::http::request::{PathParams, parameter, query};
+use tidegate_server::http::request::{PathParams, parameter};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use super::{INPUTS_PATH, ROLE, TAG, find_input, input_name};
-use crate::support::pagination::{page_response, paginate};
+use crate::support::pagination::{ListRequest, paginate};
 
 /// The path of the overview of discovery.
 pub const DISCOVERY_PATH: &str = "/tidegate/v1/discovery";
@@ -200,9 +199,8 @@ async fn list_entities(
 ) -> Result<Response, ApiError> {
     let input = find_input(&app, &caller, &name)?;
     let discovery = discovery_of(&input)?;
-    let query = query(&uri);
-    let page = PageRequest::parse(&query)?;
-    let states = match parameter(&query, "state") {
+    let mut list = ListRequest::parse(&caller, &uri)?;
+    let states = match parameter(&list.query, "state") {
         None => EntityState::ALL.to_vec(),
         Some(state) => vec![EntityState::parse(state)?],
     };
@@ -211,14 +209,14 @@ async fn list_entities(
         entries.iter().flat_map(|(state, entries)| entries.iter().flat_map(move |entry| render_entities(entry, *state)))
     };
     let active = input.active();
-    let rendered = paginate(entities(), page).map(|mut entity| {
+    let rendered = paginate(entities(), list.page).map(|mut entity| {
         if let (None, Some(topic)) = (&entity.reason, &entity.command_topic) {
             entity.reason = active.spec.check_announced_topic(&app, &input.queue.tenant, topic).err();
         }
         entity
     });
-    let url = format!("{}{INPUTS_PATH}/{name}/entities", caller.base_url);
-    Ok(page_response(&url, &query, "entities", page, entities().count(), rendered))
+    list.url = format!("{}{INPUTS_PATH}/{name}/entities", caller.base_url);
+    Ok(list.respond("entities", entities().count(), rendered))
 }
 
 fn describe_approve() -> Operation {

@@ -9,7 +9,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tidegate_base::json::JsonFields;
 use tidegate_core::error::ApiError;
-use tidegate_core::paging::PageRequest;
 use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_feature::site_file::ItemKind;
 use tidegate_feature::{Gateway, GatewayExtractor, GatewayRoute};
@@ -30,7 +29,7 @@ use super::serial_ports::PortClaims;
 use super::{INPUTS_PATH, ROLE, TAG, find_input, find_input_to_change, input_name, no_such_input};
 use crate::manual_changes::prepare_manual_change;
 use crate::support::discard::{all_parameter, parse_all};
-use crate::support::pagination::{limit_parameter, page_response, paginate, parse_limit, raw_json};
+use crate::support::pagination::{ListRequest, limit_parameter, paginate, parse_limit, raw_json};
 use crate::support::rule_targets::{check_rules_parameter, commit_inputs, ignore_unconfirmed_parameter};
 
 /// Raw messages of an input.
@@ -89,12 +88,10 @@ fn describe_list() -> Operation {
 
 async fn list(State(app): GatewayExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     let inputs = app.inputs.list(Some(&caller.principal.tenant));
-    let query = query(&uri);
-    let page = PageRequest::parse(&query)?;
-    let url = format!("{}{INPUTS_PATH}", caller.base_url);
-    let rendered = paginate(&inputs, page)
+    let list = ListRequest::parse(&caller, &uri)?;
+    let rendered = paginate(&inputs, list.page)
         .map(|input| InputResponse::summary(input, &caller.base_url).into_text_for(&caller.principal));
-    Ok(page_response(&url, &query, "inputs", page, inputs.len(), rendered.map(raw_json)))
+    Ok(list.respond("inputs", inputs.len(), rendered.map(raw_json)))
 }
 
 fn describe_get() -> Operation {

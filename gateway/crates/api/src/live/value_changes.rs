@@ -13,18 +13,18 @@ use tidegate_core::device_data::list::ListResult;
 use tidegate_core::devices::listing;
 use tidegate_core::discrete::rows::list_changes;
 use tidegate_core::error::ApiError;
-use tidegate_core::paging::{PageEnvelope, PageRequest};
 use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_feature::{GatewayExtractor, GatewayRoute};
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
-use tidegate_server::http::json_response::{ok_serialized, write_json};
+use tidegate_server::http::json_response::ok_serialized;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
 use tidegate_server::http::request::{PathParams, parameter, query};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
 use crate::devices::{DEVICES_PATH, TAG, device_address};
+use crate::support::pagination::ListRequest;
 
 #[derive(Serialize, JsonSchema)]
 #[schemars(inline)]
@@ -70,12 +70,8 @@ async fn list(
         None => Ok(default),
     };
     let times = time("dateFrom", 0)?..time("dateTo", i64::MAX)?;
-    let page = PageRequest::parse(&query)?;
-    let ListResult { objects: changes, has_more, total } = list_changes(&app, device, name, times, page).await?;
-    let url = format!("{}{}", caller.base_url, uri.path());
-    let envelope = PageEnvelope { url: &url, query: &query, name: "changes", page, has_more, total };
+    let list = ListRequest::parse(&caller, &uri)?;
+    let ListResult { objects: changes, has_more, total } = list_changes(&app, device, name, times, list.page).await?;
     let changes = changes.into_iter().map(|(time_ms, value)| ValueChange { time: format_ms(time_ms), value });
-    let mut body = Vec::new();
-    envelope.render(changes, |change, out| write_json(&change, out), &mut body);
-    Ok(ok_serialized(body))
+    Ok(ok_serialized(list.render_page("changes", has_more, total, changes)))
 }

@@ -9,7 +9,6 @@ use tidegate_base::json::InvalidInput;
 use tidegate_base::time::timestamps::format_ms;
 use tidegate_broker::{RetainedSummary, SessionId, SessionSummary};
 use tidegate_core::error::ApiError;
-use tidegate_core::paging::PageRequest;
 use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_feature::{Gateway, GatewayExtractor, GatewayRoute};
 use tidegate_server::http::caller::Caller;
@@ -23,7 +22,7 @@ use tidegate_server::mqtt::topics::TopicFilter;
 
 use super::{MQTT_PATH, ROLE, TAG, after_parameter, filter_parameter};
 use crate::inputs::raw_json::render_payload;
-use crate::support::pagination::{limit_parameter, page_response, paginate, parse_limit};
+use crate::support::pagination::{ListRequest, limit_parameter, paginate, parse_limit};
 
 /// A connected client.
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -144,10 +143,8 @@ fn describe_list_clients() -> Operation {
 async fn list_clients(State(app): GatewayExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     let sessions = app.broker.sessions(&caller.principal.tenant);
     let clients: Vec<_> = sessions.into_iter().filter_map(render_client).collect();
-    let query = query(&uri);
-    let page = PageRequest::parse(&query)?;
-    let url = format!("{}{MQTT_PATH}/clients", caller.base_url);
-    Ok(page_response(&url, &query, "clients", page, clients.len(), paginate(clients, page)))
+    let list = ListRequest::parse(&caller, &uri)?;
+    Ok(list.respond("clients", clients.len(), paginate(clients, list.page)))
 }
 
 fn describe_disconnect() -> Operation {
@@ -181,10 +178,8 @@ fn describe_list_sessions() -> Operation {
 async fn list_sessions(State(app): GatewayExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     let mut sessions = app.broker.sessions(&caller.principal.tenant);
     sessions.retain(|session| session.is_persistent);
-    let query = query(&uri);
-    let page = PageRequest::parse(&query)?;
-    let url = format!("{}{MQTT_PATH}/sessions", caller.base_url);
-    Ok(page_response(&url, &query, "sessions", page, sessions.len(), paginate(&sessions, page).map(render_session)))
+    let list = ListRequest::parse(&caller, &uri)?;
+    Ok(list.respond("sessions", sessions.len(), paginate(&sessions, list.page).map(render_session)))
 }
 
 fn describe_delete_session() -> Operation {

@@ -14,7 +14,6 @@ use tidegate_base::message::Tenant;
 use tidegate_core::data_guard::DataOwner;
 use tidegate_core::error::ApiError;
 use tidegate_core::fields::parse_id;
-use tidegate_core::paging::{PageEnvelope, PageRequest};
 use tidegate_core::response::read_response;
 use tidegate_core::subscriptions::device_selector::DeviceSelector;
 use tidegate_core::subscriptions::errors::parse_discard_state;
@@ -29,7 +28,7 @@ use tidegate_feature::{Gateway, GatewayExtractor, GatewayRoute};
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::ok;
 use tidegate_server::http::openapi::{Operation, Parameter, schema};
-use tidegate_server::http::request::{PathParams, json_limits, query, read_body, read_request_body};
+use tidegate_server::http::request::{PathParams, json_limits, read_body, read_request_body};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 
@@ -40,7 +39,7 @@ use super::queues::limits::queue_settings;
 use super::queues::spec::{ALWAYS_PERSISTENT, NOT_WITH_SUBSCRIPTION, OutputQueueSpec};
 use super::{OUTPUTS_PATH, ROLE};
 use crate::manual_changes::prepare_manual_change;
-use crate::support::pagination::paginate;
+use crate::support::pagination::{ListRequest, paginate, raw_json};
 use crate::support::read_only::visible_json;
 use crate::topics::queue_policy::protect_backlog;
 
@@ -275,17 +274,11 @@ async fn list(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
-    let query = query(&uri);
-    let page = PageRequest::parse(&query)?;
+    let list = ListRequest::parse(&caller, &uri)?;
     let outputs = app.outputs.list(tenant);
-    let url = format!("{}{OUTPUTS_PATH}", caller.base_url);
-    let total = outputs.len() as u64;
-    let has_more = page.offset() + u64::from(page.size) < total;
-    let envelope = PageEnvelope { url: &url, query: &query, name: "consumers", page, has_more, total: Some(total) };
-    let append = |output: &Arc<Output>, out: &mut Vec<u8>| out.extend(render(&app, &caller, output));
-    let mut body = Vec::new();
-    envelope.render(paginate(&outputs, page), append, &mut body);
-    Ok(read_response(&headers, "consumercollection", body))
+    let items = paginate(&outputs, list.page)
+        .map(|output| visible_json(&caller.principal, ROLE, &OutputResponse::new(&app, &caller, output)));
+    Ok(read_response(&headers, "consumercollection", list.render("consumers", outputs.len(), items.map(raw_json))))
 }
 
 fn describe_get() -> Operation {

@@ -12,7 +12,6 @@ use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
 use tidegate_core::gate;
-use tidegate_core::paging::PageRequest;
 use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_core::response::read_response;
 use tidegate_engine::pipeline::ReleaseSummary;
@@ -31,7 +30,7 @@ use super::plugin_json::{
     NAME_PATTERN, PluginQuarantine, PluginRelease, PluginSummary, RemainingFault, VersionSummary,
 };
 use super::{PLUGINS_PATH, TAG};
-use crate::support::pagination::{page_body, paginate};
+use crate::support::pagination::{ListRequest, paginate};
 
 /// How many users of each kind the "in use" error lists.
 const MAX_LISTED_USERS: usize = 10;
@@ -146,8 +145,7 @@ async fn list(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
-    let query = query(&uri);
-    let page = PageRequest::parse(&query)?;
+    let list = ListRequest::parse(&caller, &uri)?;
     let uploaded = app.registry.list(tenant).await?;
     let mut plugins: Vec<_> =
         uploaded.values().filter_map(|versions| PluginSummary::uploaded(&app, &caller, versions)).collect();
@@ -155,8 +153,7 @@ async fn list(
     let visible_built_ins = built_ins().filter(|(name, _)| !uploaded.contains_key(*name));
     plugins.extend(visible_built_ins.map(|(name, world)| PluginSummary::built_in(&app, &caller, name, world)));
     plugins.sort_by(|a, b| a.name.cmp(&b.name));
-    let url = format!("{}{PLUGINS_PATH}", caller.base_url);
-    let body = page_body(&url, &query, "plugins", page, plugins.len(), paginate(plugins, page));
+    let body = list.render("plugins", plugins.len(), paginate(plugins, list.page));
     Ok(read_response(&headers, "plugincollection", body))
 }
 

@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidegate_core::error::ApiError;
 use tidegate_core::gate;
-use tidegate_core::paging::PageRequest;
 use tidegate_core::parameters::{parse_flag, reject_unknown_parameters};
 use tidegate_engine::audit;
 use tidegate_engine::subscription_extension::PluginRef;
@@ -37,7 +36,7 @@ use super::validation::{
 };
 use super::{RESPONSE_FIELDS, ROLE, RULES_PATH, SITE_SETTINGS_PATH, TAG, no_such_rule, with_field_errors};
 use crate::manual_changes::prepare_manual_change;
-use crate::support::pagination::{page_response, paginate, raw_json};
+use crate::support::pagination::{ListRequest, paginate, raw_json};
 use crate::support::read_only::{hide_unreadable_problem, visible_rule_json};
 use crate::support::request_body::read_object;
 
@@ -152,26 +151,24 @@ fn describe_list() -> Operation {
 
 async fn list(State(app): GatewayExtractor, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
-    let query = query(&uri);
-    let page = PageRequest::parse(&query)?;
+    let list = ListRequest::parse(&caller, &uri)?;
     let mut rules = app.rules.list(tenant);
-    if parse_flag(&query, "problems")? {
+    if parse_flag(&list.query, "problems")? {
         let problems = app.rules.problems(Some(tenant)).await.into_iter();
         let names: BTreeSet<_> = problems.map(|(_, name, _)| name).collect();
         rules.retain(|(name, _)| names.contains(&**name));
     }
-    if let Some(search) = parameter(&query, "search").filter(|search| !search.is_empty()).map(str::to_lowercase) {
+    if let Some(search) = parameter(&list.query, "search").filter(|search| !search.is_empty()).map(str::to_lowercase) {
         rules.retain(|(name, spec)| {
             format!("{name} {}", to_text(&caller, &masked(spec))).to_lowercase().contains(&search)
         });
     }
-    let names: Vec<_> = paginate(&rules, page).map(|(name, _)| name.clone()).collect();
+    let names: Vec<_> = paginate(&rules, list.page).map(|(name, _)| name.clone()).collect();
     let statuses = app.rules.summaries(tenant, &names).await;
-    let rendered = paginate(&rules, page).zip(statuses).filter_map(|((name, spec), status)| {
+    let rendered = paginate(&rules, list.page).zip(statuses).filter_map(|((name, spec), status)| {
         Some(to_text(&caller, &RuleResponse::new(&app, &caller, name, spec, status?)))
     });
-    let url = format!("{}{RULES_PATH}", caller.base_url);
-    Ok(page_response(&url, &query, "rules", page, rules.len(), rendered.map(raw_json)))
+    Ok(list.respond("rules", rules.len(), rendered.map(raw_json)))
 }
 
 fn describe_get() -> Operation {

@@ -17,7 +17,6 @@ use tidegate_base::json::{InvalidInput, JsonField, JsonFields};
 use tidegate_base::message::Tenant;
 use tidegate_base::{config, json};
 use tidegate_core::error::ApiError;
-use tidegate_core::paging::PageRequest;
 use tidegate_core::parameters::reject_unknown_parameters;
 use tidegate_core::response::read_response;
 use tidegate_core::subscriptions::subscription::check_extended_name;
@@ -39,7 +38,7 @@ pub use self::responses::{EffectiveSettings, Persistence, Topic, TopicConsumer, 
 use tidegate_feature::{Gateway, GatewayExtractor, GatewayRoute};
 use tidegate_monitoring::status::{STATISTICS_READERS, sees_all_tenants};
 
-use super::support::pagination::{page_body, paginate};
+use super::support::pagination::{ListRequest, paginate};
 use super::tenants::tenant_table;
 
 /// The path of the list of topics.
@@ -92,16 +91,14 @@ async fn list(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let query = query(&uri);
-    let tenant = authorize_read(&app, &caller, parameter(&query, "tenant")).await?;
-    let page = PageRequest::parse(&query)?;
-    let mut topics = list_topics(&app, &tenant, parameter(&query, "name").unwrap_or_default());
+    let tenant = authorize_read(&app, &caller, parameter(&query(&uri), "tenant")).await?;
+    let list = ListRequest::parse(&caller, &uri)?;
+    let mut topics = list_topics(&app, &tenant, parameter(&list.query, "name").unwrap_or_default());
     for key in app.topics.keys_with_settings(&tenant) {
         topics.entry(key).or_default();
     }
-    let items = paginate(&topics, page).map(|(key, subscriptions)| Topic::new(&app, &caller, key, *subscriptions));
-    let url = format!("{}{TOPICS_PATH}", caller.base_url);
-    Ok(read_response(&headers, "topiccollection", page_body(&url, &query, "topics", page, topics.len(), items)))
+    let items = paginate(&topics, list.page).map(|(key, subscriptions)| Topic::new(&app, &caller, key, *subscriptions));
+    Ok(read_response(&headers, "topiccollection", list.render("topics", topics.len(), items)))
 }
 
 fn describe_get() -> Operation {

@@ -11,12 +11,12 @@ use hyper::{HeaderMap, StatusCode, Uri};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
+use tidegate_api::support::pagination::{ListRequest, paginate, raw_json};
 use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
 use tidegate_core::fields::parse_id;
 use tidegate_core::output_powers;
-use tidegate_core::paging::{PageEnvelope, PageRequest};
 use tidegate_core::response::{WriteResponse, read_response};
 use tidegate_core::subscriptions::errors::{not_found, parse_discard_state};
 use tidegate_core::subscriptions::filter_units;
@@ -280,19 +280,11 @@ pub(crate) async fn list(
             && name.is_none_or(|name| name == subscription.subscription)
             && type_filter.is_none_or(|filter| subscription.type_filter.as_deref() == Some(filter))
     });
+    let mut list = ListRequest::parse(&caller, &uri)?;
     // Always include totals, because some clients rely on them without asking.
-    let page = PageRequest { with_total_pages: true, ..PageRequest::parse(&query)? };
-    let total = subscriptions.len() as u64;
-    let offset = usize::try_from(page.offset()).unwrap_or(usize::MAX);
-    let on_page: Vec<_> = subscriptions.iter().skip(offset).take(page.size as usize).collect();
-    let url = format!("{}{PATH}", caller.base_url);
-    let has_more = page.offset() + (on_page.len() as u64) < total;
-    let envelope = PageEnvelope { url: &url, query: &query, name: "subscriptions", page, has_more, total: Some(total) };
-    let mut body = Vec::new();
-    let push = |subscription: &Arc<Subscription>, out: &mut Vec<u8>| {
-        out.extend_from_slice(render_active(&app, &caller, subscription).as_bytes());
-    };
-    envelope.render(on_page, push, &mut body);
+    list.page.with_total_pages = true;
+    let items = paginate(&subscriptions, list.page).map(|subscription| render_active(&app, &caller, subscription));
+    let body = list.render("subscriptions", subscriptions.len(), items.map(raw_json));
     Ok(read_response(&headers, "subscriptioncollection", body))
 }
 
