@@ -3,41 +3,36 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use axum::extract::State;
+use axum::extract::FromRequestParts;
 use axum::response::Response;
-use hyper::{HeaderMap, Uri};
+use hyper::Uri;
+use hyper::http::request::Parts;
 use serde_json::{Value, json};
 use tidegate_server::http::request::PathParams;
 
 use super::query_parameters::QueryParameters;
 use super::scan::{Candidates, EntityScan, EntitySearch};
 use super::type_index;
+use crate::NgsiApp;
 use crate::context::JsonLdContext;
 use crate::entity_model::Entity;
 use crate::error::{Error, ErrorKind};
 use crate::names::expand_name;
 use crate::request::{NgsiCaller, context_from_headers, negotiate_media_type, ok_response};
 use crate::subscriptions::endpoint::MediaType;
-use crate::{NgsiApp, NgsiAppExtractor};
 
 /// The limit on distinct (type, attribute) pairs in one summary.
 const MAX_PAIRS: usize = 100_000;
 
 /// GET `types`
-pub(crate) async fn list_types(
-    State(app): NgsiAppExtractor,
-    caller: NgsiCaller,
-    uri: Uri,
-    headers: HeaderMap,
-) -> Result<Response, Error> {
-    let request = DiscoveryRequest::new(&app, caller, &headers).await?;
-    let details = QueryParameters::parse(&uri, &["details", "local"])?.flag("details")?;
+pub(crate) async fn list_types(request: DiscoveryRequest) -> Result<Response, Error> {
+    let details = QueryParameters::parse(&request.uri, &["details", "local"])?.flag("details")?;
     let search = request.search(None);
-    let types = if !details && search.visibility.includes_all(&app.store, &search.tenant).await? {
-        let names = type_index::types(&mut *app.long_reads.begin_step().await?, &search.tenant).await?;
+    let types = if !details && search.visibility.includes_all(&request.app.store, &search.tenant).await? {
+        let names = type_index::types(&mut *request.app.long_reads.begin_step().await?, &search.tenant).await?;
         names.into_iter().map(|name| (name.into(), TypeSummary::default())).collect()
     } else {
-        EntitySummary::scan(&app, &search).await?.types
+        EntitySummary::scan(&request.app, &search).await?.types
     };
     let describe = |name: &str, summary: &TypeSummary| {
         json!({
@@ -55,16 +50,12 @@ pub(crate) async fn list_types(
 
 /// GET `types/{type}`
 pub(crate) async fn get_type(
-    State(app): NgsiAppExtractor,
-    caller: NgsiCaller,
+    request: DiscoveryRequest,
     PathParams(raw_name): PathParams<String>,
-    uri: Uri,
-    headers: HeaderMap,
 ) -> Result<Response, Error> {
-    let request = DiscoveryRequest::new(&app, caller, &headers).await?;
-    QueryParameters::parse(&uri, &["local"])?;
+    QueryParameters::parse(&request.uri, &["local"])?;
     let name = expand_name(&request.context, &raw_name, "type")?;
-    let summary = EntitySummary::scan(&app, &request.search(Some(&[&name]))).await?;
+    let summary = EntitySummary::scan(&request.app, &request.search(Some(&[&name]))).await?;
     let summary = summary.types.get(&*name);
     let summary = summary.ok_or_else(|| Error::not_found(format!("no entity has the type {raw_name}")))?;
     let details = summary.attributes.iter().map(|(name, kinds)| {
@@ -80,15 +71,9 @@ pub(crate) async fn get_type(
 }
 
 /// GET `attributes`
-pub(crate) async fn list_attributes(
-    State(app): NgsiAppExtractor,
-    caller: NgsiCaller,
-    uri: Uri,
-    headers: HeaderMap,
-) -> Result<Response, Error> {
-    let request = DiscoveryRequest::new(&app, caller, &headers).await?;
-    let details = QueryParameters::parse(&uri, &["details", "local"])?.flag("details")?;
-    let attributes = EntitySummary::scan(&app, &request.search(None)).await?.attributes;
+pub(crate) async fn list_attributes(request: DiscoveryRequest) -> Result<Response, Error> {
+    let details = QueryParameters::parse(&request.uri, &["details", "local"])?.flag("details")?;
+    let attributes = EntitySummary::scan(&request.app, &request.search(None)).await?.attributes;
     Ok(request.respond(if details {
         attributes.iter().map(|(name, summary)| request.describe_attribute(name, summary)).collect()
     } else {
@@ -99,16 +84,12 @@ pub(crate) async fn list_attributes(
 
 /// GET `attributes/{name}`
 pub(crate) async fn get_attribute(
-    State(app): NgsiAppExtractor,
-    caller: NgsiCaller,
+    request: DiscoveryRequest,
     PathParams(raw_name): PathParams<String>,
-    uri: Uri,
-    headers: HeaderMap,
 ) -> Result<Response, Error> {
-    let request = DiscoveryRequest::new(&app, caller, &headers).await?;
-    QueryParameters::parse(&uri, &["local"])?;
+    QueryParameters::parse(&request.uri, &["local"])?;
     let name = expand_name(&request.context, &raw_name, "attribute")?;
-    let summary = EntitySummary::scan(&app, &request.search(None)).await?;
+    let summary = EntitySummary::scan(&request.app, &request.search(None)).await?;
     let summary = summary.attributes.get(&*name);
     let summary = summary.ok_or_else(|| Error::not_found(format!("no entity has the attribute {raw_name}")))?;
     let mut body = request.describe_attribute(&name, summary);
@@ -117,20 +98,28 @@ pub(crate) async fn get_attribute(
     Ok(request.respond(body))
 }
 
-/// The caller, media type and context, which all four handlers need.
-struct DiscoveryRequest {
+/// Extracts what all four handlers need, and checks that the tenant exists.
+pub(crate) struct DiscoveryRequest {
+    app: Arc<NgsiApp>,
+    uri: Uri,
     caller: NgsiCaller,
     accept: MediaType,
     context: Arc<JsonLdContext>,
 }
 
-impl DiscoveryRequest {
-    async fn new(app: &NgsiApp, caller: NgsiCaller, headers: &HeaderMap) -> Result<Self, Error> {
-        let accept = negotiate_media_type(headers, false)?;
-        caller.existing_tenant(app)?;
-        Ok(Self { accept, context: context_from_headers(app, &caller, headers).await?, caller })
-    }
+impl FromRequestParts<Arc<NgsiApp>> for DiscoveryRequest {
+    type Rejection = Error;
 
+    async fn from_request_parts(parts: &mut Parts, app: &Arc<NgsiApp>) -> Result<Self, Error> {
+        let caller = NgsiCaller::from_request_parts(parts, app).await?;
+        let accept = negotiate_media_type(&parts.headers, false)?;
+        caller.existing_tenant(app)?;
+        let context = context_from_headers(app, &caller, &parts.headers).await?;
+        Ok(Self { app: app.clone(), uri: parts.uri.clone(), caller, accept, context })
+    }
+}
+
+impl DiscoveryRequest {
     fn search(&self, types: Option<&[&str]>) -> EntitySearch {
         let (tenant, visibility) = (self.caller.tenant.clone(), self.caller.visibility());
         EntitySearch { tenant, visibility, candidates: Candidates::from_types(types), filter: None }
