@@ -17,6 +17,8 @@ const NOW: &str = "2026-05-01T10:00:00.000Z";
 #[derive(Default)]
 struct MockApi {
     responses: Vec<(&'static str, Result<Value, StatusCode>)>,
+    /// Take precedence over `responses` after the first request that is not a GET.
+    responses_after_write: Vec<(&'static str, Result<Value, StatusCode>)>,
     recorded_requests: Mutex<Vec<String>>,
 }
 
@@ -52,7 +54,9 @@ impl RowBackend for MockApi {
         if !call.body.is_empty() {
             serde_json::from_str::<Value>(&call.body).unwrap_or_else(|error| panic!("{text}: {error}"));
         }
-        let response = self.responses.iter().find(|(prefix, _)| text.starts_with(prefix));
+        let has_written = self.recorded_requests.lock().iter().any(|call| !call.starts_with("GET"));
+        let overrides = self.responses_after_write.iter().filter(|_| has_written);
+        let response = overrides.chain(&self.responses).find(|(prefix, _)| text.starts_with(prefix));
         let response = response.map_or(Ok(Value::Null), |(_, response)| response.clone());
         self.recorded_requests.lock().push(text);
         response.map_err(|status| RequestFailure {
@@ -240,51 +244,18 @@ async fn child_and_service_templates() {
     .await;
 }
 
-/// Uses the first mock until it has received a write, and then the second.
-struct SwitchingApi(MockApi, MockApi);
-
-impl RowBackend for SwitchingApi {
-    async fn get_text(&self, mode: &str, call: ApiCall) -> Result<String, RequestFailure> {
-        self.send(mode, call).await.map(|response| response.to_string())
-    }
-
-    fn take_full_topic_failure(&self) -> Option<RequestFailure> {
-        None
-    }
-
-    async fn refuse_row(&self, _: &RequestFailure, _: &[u8]) {}
-
-    fn warn(&self, _: &str, _: &[u8]) {}
-
-    async fn send(&self, mode: &str, call: ApiCall) -> Result<Value, RequestFailure> {
-        let has_switched = self.0.recorded_requests.lock().iter().any(|call| !call.starts_with("GET"));
-        if has_switched { &self.1 } else { &self.0 }.send(mode, call).await
-    }
-
-    async fn ingest(
-        &self,
-        mode: &str,
-        collection: IngestCollection,
-        new: &[JsonBuilder],
-    ) -> Vec<Result<(), RequestFailure>> {
-        self.1.ingest(mode, collection, new).await
-    }
-}
-
 #[tokio::test]
 async fn concurrently_created_child_is_linked() {
     let before = || MockApi {
         responses: vec![("GET", Err(StatusCode::NOT_FOUND)), ("POST", Err(StatusCode::CONFLICT))],
         ..MockApi::default()
     };
-    let created = vec![("GET", Ok(json!({"managedObject": {"id": "8"}})))];
-    let device = TargetDevice { id: "7".to_owned(), serial: "dev1".to_owned(), is_new: false };
+    let created = vec![("GET", Ok(json!({"managedObject": {"id": "8"}}))), ("POST", Ok(Value::Null))];
     let look_up = "GET /identity/externalIds/c8y_Serial/c1 ";
     let link = r#"POST /inventory/managedObjects/7/childDevices {"managedObject":{"id":"8"}}"#;
-    let api = SwitchingApi(before(), MockApi { responses: created, ..MockApi::default() });
-    let replies = RowExecutor::new(&api, "PERSISTENT").execute(&device, NOW, &[Some("101,c1".into())]).await.replies;
-    assert_eq!(replies, []);
-    assert_eq!(*api.1.recorded_requests.lock(), [look_up, link]);
+    let output = MockApi { responses_after_write: created, ..before() }.publish("101,c1").await;
+    let conflict = output.iter().position(|call| !call.starts_with("GET")).unwrap();
+    assert_eq!(output[conflict + 1..], [look_up, link]);
 
     // A persistent conflict is reported.
     let refused = before().publish("101,c1").await;
