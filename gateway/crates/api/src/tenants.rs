@@ -5,7 +5,6 @@ use std::borrow::Cow;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use hyper::header::CACHE_CONTROL;
-use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -15,7 +14,6 @@ use tidegate_base::json::{InvalidInput, JsonFields};
 use tidegate_base::message::Tenant;
 use tidegate_base::time::timestamps;
 use tidegate_core::error::ApiError;
-use tidegate_core::paging::PageRequest;
 use tidegate_core::parameters::{parameter, reject_unknown_parameters};
 use tidegate_core::response::read_response;
 use tidegate_core::subscriptions::queues;
@@ -25,12 +23,12 @@ use tidegate_server::access::{AuthError, DEFAULT_TENANT, Role, Roles, generate_p
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{created_at, to_json};
 use tidegate_server::http::openapi::{Operation, Parameter, component, schema};
-use tidegate_server::http::request::{PathParams, json_limits, query, read_body};
+use tidegate_server::http::request::{PathParams, json_limits, query, read_request_body};
 use tidegate_server::http::route_access::Access;
 use tidegate_server::http::routes::HttpRoute;
 use tidegate_store::{Store, StoreError};
 
-use crate::support::pagination::page_body;
+use crate::support::pagination::ListRequest;
 use crate::support::rule_targets::{IGNORE_UNCONFIRMED, ignore_unconfirmed_parameter, parse_loss_policy};
 use crate::users::store_account;
 
@@ -134,8 +132,7 @@ fn describe_create() -> Operation {
 
 async fn create(State(app): GatewayExtractor, caller: Caller, request: Request) -> Result<Response, ApiError> {
     require_tenant_manager(&caller)?;
-    let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, app.body_limit()).await?;
+    let body = read_request_body(&app, request, app.body_limit()).await?;
     let NewTenant { id, admin_name, admin_password: password } = NewTenant::parse(&body, &json_limits(&app.config))?;
     let tenant = Tenant::from(id.as_str());
     let admin = admin_name.unwrap_or_else(|| DEFAULT_ADMIN_NAME.to_owned());
@@ -169,14 +166,12 @@ async fn list(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     require_tenant_manager(&caller)?;
-    let query = query(&uri);
-    let page = PageRequest::parse(&query)?;
+    let list = ListRequest::parse(&caller, &uri)?;
     let tenants = tenant_table(&app);
-    let rows = tenants.list(page.offset(), u64::from(page.size)).await?;
+    let rows = tenants.list(list.page.offset(), u64::from(list.page.size)).await?;
     let total = tenants.count().await? as usize;
     let items = rows.iter().map(|row| TenantResponse::new(&caller, row));
-    let url = format!("{}{TENANTS_PATH}", caller.base_url);
-    let body = page_body(&url, &query, "tenants", page, total, items);
+    let body = list.render("tenants", total, items);
     Ok(read_response(&headers, "tenantcollection", body))
 }
 
