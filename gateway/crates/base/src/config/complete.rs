@@ -90,20 +90,13 @@ impl fmt::Debug for FeatureSection {
     }
 }
 
-const SECTION_IS_LISTED: &str = "invariant: the configuration is loaded with the sections of all features";
-
 impl Config {
     /// The section of a feature.
     #[must_use]
     pub fn section<S: Section>(&self) -> &S {
         let mut sections = self.features.iter().map(|section| &*section.values as &dyn Any);
-        sections.find_map(<dyn Any>::downcast_ref).expect(SECTION_IS_LISTED)
-    }
-
-    /// Like [`Config::section`], to change it.
-    pub fn section_mut<S: Section>(&mut self) -> &mut S {
-        let mut sections = self.features.iter_mut().map(|section| &mut *section.values as &mut dyn Any);
-        sections.find_map(<dyn Any>::downcast_mut).expect(SECTION_IS_LISTED)
+        let section = sections.find_map(<dyn Any>::downcast_ref);
+        section.expect("invariant: the configuration is loaded with the sections of all features")
     }
 
     /// Describes the built-in sections, and then those of the features.

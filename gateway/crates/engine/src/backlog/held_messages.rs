@@ -169,7 +169,7 @@ impl HeldQueues {
 
     /// Keeps `queue_heads` in step with a change of one queue.
     fn change_queue(&mut self, queue: HeldQueueKey, change: impl FnOnce(&mut BTreeSet<(HeldQueueKey, u64)>) -> bool) {
-        let head = |queues: &Self| Some((queues.get(queues.first_in(queue, 0)?)?.state.subscription, queue));
+        let head = |queues: &Self| Some((queues.get(queues.first_in(queue)?)?.state.subscription, queue));
         if let Some(old_head) = head(self) {
             self.queue_heads.remove(&old_head);
         }
@@ -191,7 +191,7 @@ impl HeldQueues {
     }
 
     pub(super) fn has_queue(&self, queue: HeldQueueKey) -> bool {
-        self.first_in(queue, 0).is_some()
+        self.first_in(queue).is_some()
     }
 
     /// Whether any message waits in the queue of its slot.
@@ -277,8 +277,8 @@ impl HeldQueues {
         self.by_queue.range((queue, id)..=(queue, u64::MAX)).map(|(_, id)| *id)
     }
 
-    fn first_in(&self, queue: HeldQueueKey, id: u64) -> Option<u64> {
-        self.ids_in(queue, id).next()
+    fn first_in(&self, queue: HeldQueueKey) -> Option<u64> {
+        self.ids_in(queue, 0).next()
     }
 
     /// The queues whose oldest message belongs to `subscription`.
@@ -403,7 +403,7 @@ mod tests {
         }
         for leader in 0..SUBSCRIPTIONS {
             let slots: Vec<HeldQueueKey> = queues.queues_led_by(leader).collect();
-            while let Some(id) = slots.iter().find_map(|slot| queues.first_in(*slot, 0)) {
+            while let Some(id) = slots.iter().find_map(|slot| queues.first_in(*slot)) {
                 queues.remove([id]);
             }
         }
