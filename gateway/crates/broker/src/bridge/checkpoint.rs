@@ -7,7 +7,6 @@ use std::sync::Arc;
 use tidegate_client::mqtt::BacklogDetector;
 use tidegate_engine::writer::Change;
 use tidegate_store::{Statement, Value, WriteEffect};
-use tokio::sync::oneshot;
 
 use super::local_session::LocalSession;
 use crate::service::Broker;
@@ -35,10 +34,7 @@ impl BridgeCheckpoint {
 
     /// Shares the commit of other writes, and does not wait for it.
     pub(super) async fn save_deferred(&self, backlog: &BacklogDetector) {
-        let writer = &self.broker.writer;
-        let change =
-            Change { only_appends: true, defer_until: Some(writer.deferred_commit_at()), ..self.change(backlog) };
-        writer.submit(vec![(change, oneshot::channel().0)], None).await;
+        self.broker.writer.submit_deferred(self.change(backlog)).await;
     }
 
     fn change(&self, backlog: &BacklogDetector) -> Change {

@@ -314,6 +314,12 @@ impl Writer {
         }
     }
 
+    /// Queues a change that shares the next deferred commit, and does not wait for it.
+    pub async fn submit_deferred(&self, change: Change) {
+        let change = Change { only_appends: true, defer_until: Some(self.deferred_commit_at()), ..change };
+        self.submit(vec![(change, oneshot::channel().0)], None).await;
+    }
+
     /// Commits one change.
     pub fn commit(&self, mut change: Change) -> BoxFuture<'_, Result<(), WriteError>> {
         Box::pin(async move {
@@ -362,18 +368,14 @@ impl Writer {
 
     /// Attaches a connection to a consumer, creating the consumer on its first connection.
     pub async fn attach(&self, request: AttachRequest) -> Result<ConsumerConnection, AttachError> {
-        let (reply, result) = oneshot::channel();
         let admission = StoreAdmission::current();
-        let _ = self.commands.send(WriterCommand::Attach { request, admission, reply }).await;
-        result.await.unwrap_or(Err(WriteError::Stopping.into()))
+        self.call(|reply| WriterCommand::Attach { request, admission, reply }).await
     }
 
     /// Makes a persistent topic without a consumer keep its messages for the first one.
     pub async fn await_first_consumer(&self, key: Arc<TopicKey>) -> Result<(), WriteError> {
-        let (reply, result) = oneshot::channel();
         let admission = StoreAdmission::current();
-        let _ = self.commands.send(WriterCommand::AwaitFirstConsumer { key, admission, reply }).await;
-        result.await.unwrap_or(Err(WriteError::Stopping))
+        self.call(|reply| WriterCommand::AwaitFirstConsumer { key, admission, reply }).await
     }
 
     /// Stores and activates the settings of a topic, which need not exist. Empty settings delete the stored ones.
@@ -387,13 +389,10 @@ impl Writer {
     }
 
     async fn store_settings(&self, scope: SettingsScope, settings: TopicSettings) -> Result<(), WriteError> {
-        let (reply, result) = oneshot::channel();
         let mut statements = Vec::new();
         audit::attach(&mut statements, WriteEffect::Grows);
         let admission = StoreAdmission::current();
-        let _ =
-            self.commands.send(WriterCommand::StoreSettings { scope, settings, statements, admission, reply }).await;
-        result.await.unwrap_or(Err(WriteError::Stopping))
+        self.call(|reply| WriterCommand::StoreSettings { scope, settings, statements, admission, reply }).await
     }
 
     /// Releases held messages of a topic in a commit of their own. Each is dropped or appended, in the given order and
@@ -410,10 +409,7 @@ impl Writer {
         statements: Vec<Statement>,
         states: Option<StateTransaction>,
     ) -> Result<(), WriteError> {
-        let (reply, result) = oneshot::channel();
-        let command = WriterCommand::Release { topic, releases, statements, states, needs_all: false, reply };
-        let _ = self.commands.send(command).await;
-        result.await.unwrap_or(Err(WriteError::Stopping))
+        self.call(|reply| WriterCommand::Release { topic, releases, statements, states, needs_all: false, reply }).await
     }
 
     /// Replaces held messages with the rows of `statements`. Fails if one of them has been released meanwhile.
@@ -423,18 +419,14 @@ impl Writer {
         ids: &[u64],
         statements: Vec<Statement>,
     ) -> Result<(), WriteError> {
-        let (reply, result) = oneshot::channel();
         let releases = ids.iter().copied().map(HeldRelease::without_result).collect();
-        let command = WriterCommand::Release { topic, releases, statements, states: None, needs_all: true, reply };
-        let _ = self.commands.send(command).await;
-        result.await.unwrap_or(Err(WriteError::Stopping))
+        self.call(|reply| WriterCommand::Release { topic, releases, statements, states: None, needs_all: true, reply })
+            .await
     }
 
     /// Runs [`WriteConnection::manage_space`] between two commits.
     pub async fn manage_space(&self, request: SpaceRequest) -> Result<bool, WriteError> {
-        let (reply, result) = oneshot::channel();
-        let _ = self.commands.send(WriterCommand::ManageSpace { request, reply }).await;
-        result.await.unwrap_or(Err(WriteError::Stopping))
+        self.call(|reply| WriterCommand::ManageSpace { request, reply }).await
     }
 
     /// Waits until all previously queued commands have been committed or have failed.
@@ -462,14 +454,22 @@ impl Writer {
 
     /// Removes a consumer and its backlog, and closes its connections. Returns false if the consumer does not exist.
     pub async fn unsubscribe(&self, key: Arc<TopicKey>, consumer: &str) -> Result<bool, WriteError> {
-        let (reply, result) = oneshot::channel();
         let mut statements = Vec::new();
         // A non-persistent topic has no commit.
         if !key.non_persistent {
             audit::attach(&mut statements, WriteEffect::Frees);
         }
-        let _ =
-            self.commands.send(WriterCommand::Unsubscribe { key, consumer: consumer.into(), statements, reply }).await;
-        result.await.unwrap_or(Err(WriteError::Stopping))
+        self.call(|reply| WriterCommand::Unsubscribe { key, consumer: consumer.into(), statements, reply }).await
+    }
+
+    /// Queues a command, and waits for its reply.
+    async fn call<T, E: From<WriteError>>(
+        &self,
+        command: impl FnOnce(oneshot::Sender<Result<T, E>>) -> WriterCommand,
+    ) -> Result<T, E> {
+        let (reply, result) = oneshot::channel();
+        // If the queue is closed, dropping the command also drops its reply channel.
+        let _ = self.commands.send(command(reply)).await;
+        result.await.unwrap_or_else(|_| Err(WriteError::Stopping.into()))
     }
 }

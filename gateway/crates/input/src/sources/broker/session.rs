@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use tidegate_client::mqtt::BacklogDetector;
 use tidegate_engine::writer::Change;
 use tidegate_store::WriteEffect;
-use tokio::sync::oneshot;
 
 use crate::context::InputContext;
 use crate::queue::InputQueue;
@@ -82,9 +81,7 @@ impl<'a> RemoteSession<'a> {
     /// Like [`RemoteSession::save`], but shares the commit of other writes, and does not wait for it.
     pub(super) async fn save_deferred(&mut self) {
         let Some(change) = self.change() else { return };
-        let writer = &self.context.app.writer;
-        let change = Change { only_appends: true, defer_until: Some(writer.deferred_commit_at()), ..change };
-        writer.submit(vec![(change, oneshot::channel().0)], None).await;
+        self.context.app.writer.submit_deferred(change).await;
     }
 
     fn change(&mut self) -> Option<Change> {
