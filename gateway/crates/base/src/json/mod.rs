@@ -98,6 +98,11 @@ pub struct JsonLimits {
     pub elements: usize,
 }
 
+impl JsonLimits {
+    /// For JSON that the gateway has written itself, or has already checked.
+    pub const UNLIMITED: Self = Self { depth: usize::MAX, fields: usize::MAX, elements: usize::MAX };
+}
+
 impl Default for JsonLimits {
     fn default() -> Self {
         Self { depth: 64, fields: 1000, elements: 10_000 }
@@ -131,10 +136,16 @@ pub const MAX_NAME_CHARS: usize = 256;
 /// Reads a raw JSON value as a string of at most [`MAX_NAME_CHARS`].
 pub fn short_string<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, InvalidInput> {
     let text = string(raw, field)?;
-    if is_too_long(&text) {
+    check_short_text(&text, field)?;
+    Ok(text)
+}
+
+/// Rejects a text of more than [`MAX_NAME_CHARS`] characters. The error names `field`.
+pub fn check_short_text(text: &str, field: &str) -> Result<(), InvalidInput> {
+    if is_too_long(text) {
         return Err(InvalidInput::new(field, format!("is longer than {MAX_NAME_CHARS} characters")));
     }
-    Ok(text)
+    Ok(())
 }
 
 /// Whether `text` has more than [`MAX_NAME_CHARS`] characters.

@@ -130,8 +130,7 @@ pub fn parse_upsert(fields: &JsonFields<'_>, now_ms: i64) -> Result<NewAlarm, In
             json::write_string_field(name, default, &mut with_defaults);
         }
     }
-    let unlimited = JsonLimits { depth: usize::MAX, fields: usize::MAX, elements: usize::MAX };
-    parse(&JsonFields::parse(&object::with_braces(&with_defaults), &unlimited)?)
+    parse(&JsonFields::parse(&object::with_braces(&with_defaults), &JsonLimits::UNLIMITED)?)
 }
 
 fn check_field(name: &str, raw: &str) -> Result<(), InvalidInput> {
@@ -199,8 +198,9 @@ impl Alarm {
     pub(super) fn with_text_and_severity(self, new: &NewAlarm) -> Result<Self, InvalidInput> {
         let patch =
             serde_json::json!({"text": object::stored_text(&new.object.body, "text"), "severity": new.severity});
-        let unlimited = JsonLimits { depth: usize::MAX, fields: usize::MAX, elements: usize::MAX };
-        Ok(self.merge(patch.to_string().as_bytes(), self.updated_ms, &unlimited, usize::MAX)?.unwrap_or(self))
+        Ok(self
+            .merge(patch.to_string().as_bytes(), self.updated_ms, &JsonLimits::UNLIMITED, usize::MAX)?
+            .unwrap_or(self))
     }
 
     /// Returns the alarm with this status, or `None` if the status is unchanged.
@@ -216,8 +216,7 @@ impl Alarm {
     }
 
     fn with_field(&self, name: &str, raw: Cow<'_, str>) -> Result<Bytes, InvalidInput> {
-        let unlimited = JsonLimits { depth: usize::MAX, fields: usize::MAX, elements: usize::MAX };
-        merge(&self.body, &[(name, raw)], &unlimited, usize::MAX, |_, _| Ok(()))
+        merge(&self.body, &[(name, raw)], &JsonLimits::UNLIMITED, usize::MAX, |_, _| Ok(()))
     }
 
     /// Applies the `patch` of a PUT. Returns `None` if nothing changes.

@@ -275,10 +275,9 @@ impl<'a> AlarmTransaction<'a> {
                 };
                 self.charge_bytes(before.body.len())?;
                 // The counts are updated even if the device is already at its size limit.
-                let unlimited = JsonLimits { depth: usize::MAX, fields: usize::MAX, elements: usize::MAX };
                 let patch = counts.to_patch();
                 // Alarms do not count as a change of the device, so its `lastUpdated` stays.
-                let after = before.merge(patch.as_bytes(), before.updated_ms, &unlimited, usize::MAX)?;
+                let after = before.merge(patch.as_bytes(), before.updated_ms, &JsonLimits::UNLIMITED, usize::MAX)?;
                 let mut after = after.unwrap_or_else(|| before.clone());
                 if self.availability.is_some() {
                     after.body = with_fragments(&after.body, self.availability);

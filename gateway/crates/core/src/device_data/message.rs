@@ -14,8 +14,7 @@ use crate::api::Api;
 /// # Errors
 /// If the body is not a JSON object.
 pub fn message_from_body(tenant: &Tenant, api: Api, action: Action, body: &[u8]) -> Result<Message, InvalidInput> {
-    let unlimited = JsonLimits { depth: usize::MAX, fields: usize::MAX, elements: usize::MAX };
-    let fields = JsonFields::parse(body, &unlimited)?;
+    let fields = JsonFields::parse(body, &JsonLimits::UNLIMITED)?;
     let text = std::str::from_utf8(body).expect("invariant: parsed JSON is valid UTF-8");
     Ok(message_from_fields(tenant, api, action, text, &fields))
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tidegate_base::json;
-use tidegate_base::json::{InvalidInput, JsonField, JsonFields, MAX_NAME_CHARS};
+use tidegate_base::json::{InvalidInput, JsonField, JsonFields};
 use tidegate_base::reading::StoredReadings;
 use tidegate_base::reading::is_historical;
 use tidegate_base::time::timestamps;
@@ -226,15 +226,8 @@ pub(crate) fn parse_source_id(raw: &str) -> Result<u64, InvalidInput> {
 
 fn parse_short_text<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, InvalidInput> {
     let text = scalar_text(raw, field)?;
-    check_short_text(&text, field)?;
+    json::check_short_text(&text, field)?;
     Ok(text)
-}
-
-pub(crate) fn check_short_text(text: &str, field: &str) -> Result<(), InvalidInput> {
-    if json::is_too_long(text) {
-        return Err(InvalidInput::new(field, format!("is longer than {MAX_NAME_CHARS} characters")));
-    }
-    Ok(())
 }
 
 /// Parses a time, and returns it as text and in milliseconds. A JSON number is read as a year.

@@ -39,8 +39,7 @@ pub(crate) fn merge(
     };
     let stored = with_braces(stored);
     // The stored object met the limits that applied when it was written.
-    let unlimited = JsonLimits { depth: usize::MAX, fields: usize::MAX, elements: usize::MAX };
-    for JsonField { name, raw } in &JsonFields::parse(&stored, &unlimited)? {
+    for JsonField { name, raw } in &JsonFields::parse(&stored, &JsonLimits::UNLIMITED)? {
         push(name, changes.remove(&**name).unwrap_or(raw))?;
     }
     for (name, _) in patch {

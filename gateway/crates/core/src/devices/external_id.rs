@@ -4,7 +4,7 @@
 use hyper::StatusCode;
 use sqlx::{Row as _, SqliteExecutor};
 use tidegate_base::json;
-use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits, MAX_NAME_CHARS, is_too_long};
+use tidegate_base::json::{InvalidInput, JsonFields, JsonLimits};
 use tidegate_base::message::Tenant;
 use tidegate_store::{Statement, Value};
 
@@ -68,9 +68,8 @@ fn check_text(text: &str, field: &str) -> Result<Box<str>, InvalidInput> {
     } else if text.contains('\0') {
         // SQLite's JSON functions treat NUL as the end of a string.
         Err(InvalidInput::new(field, "must not contain the character U+0000"))
-    } else if is_too_long(text) {
-        Err(InvalidInput::new(field, format!("is longer than {MAX_NAME_CHARS} characters")))
     } else {
+        json::check_short_text(text, field)?;
         Ok(text.into())
     }
 }

@@ -212,9 +212,8 @@ impl ManagedObject {
             return;
         }
         let patch = [("name", Cow::Owned(serde_json::Value::from(name).to_string()))];
-        let unlimited = JsonLimits { depth: usize::MAX, fields: usize::MAX, elements: usize::MAX };
         // Without limits, only a damaged body fails.
-        if let Ok(body) = merge(&self.body, &patch, &unlimited, usize::MAX, |_, _| Ok(())) {
+        if let Ok(body) = merge(&self.body, &patch, &JsonLimits::UNLIMITED, usize::MAX, |_, _| Ok(())) {
             self.body = body;
         }
     }

@@ -3,11 +3,11 @@
 use std::hash::{BuildHasher as _, Hash as _, Hasher as _};
 use std::sync::Arc;
 
-use tidegate_base::json::{InvalidInput, JsonLimits, first_duplicate};
+use tidegate_base::json::{InvalidInput, JsonLimits, check_short_text, first_duplicate};
 use tidegate_base::time::timestamps::{self, TimeError};
 use tidegate_base::typed_measurement::{TypedMeasurement, TypedReading};
 
-use crate::device_data::object::{NewObject, SERVER_FIELDS, check_short_text};
+use crate::device_data::object::{NewObject, SERVER_FIELDS};
 use crate::fields::check_name;
 
 /// Returns the same object as parsing the measurement's JSON. `arrival_ms` is the default time.

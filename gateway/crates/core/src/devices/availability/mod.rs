@@ -353,9 +353,8 @@ pub(crate) fn with_fragments(body: &Bytes, state: Option<AvailabilityState>) -> 
         }
     };
     // An object at its size limit is still monitored.
-    let unlimited = JsonLimits { depth: usize::MAX, fields: usize::MAX, elements: usize::MAX };
     let patch = [(AVAILABILITY, Cow::Owned(availability)), (CONNECTION, Cow::Owned(connection))];
-    merge(body, &patch, &unlimited, usize::MAX, |_, _| Ok(())).unwrap_or_else(|_| body.clone())
+    merge(body, &patch, &JsonLimits::UNLIMITED, usize::MAX, |_, _| Ok(())).unwrap_or_else(|_| body.clone())
 }
 
 #[cfg(test)]
