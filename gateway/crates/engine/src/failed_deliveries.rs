@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use tidegate_base::net::backoff::ExponentialBackoff;
 use tidegate_base::text::shorten;
 
 use crate::backlog::is_gap;
@@ -15,8 +16,8 @@ use crate::metrics;
 const MAX_REASON_CHARS: usize = 300;
 /// When a message is sent again that could not become a dead letter.
 const SET_ASIDE_RETRY_DELAY: Duration = Duration::from_secs(30);
-/// The delay of a retry doubles with each failure, from one second up to this.
-const MAX_DEFAULT_DELAY: Duration = Duration::from_secs(60);
+/// The delay of a retry, unless the client names one.
+const DEFAULT_BACKOFF: ExponentialBackoff = ExponentialBackoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
 /// How one connection treats failures.
 #[derive(Clone)]
@@ -43,8 +44,7 @@ impl FailurePolicy {
             self.reject(delivery, id, &format!("given up at failed delivery {failures}: {reason}")).await;
             return;
         }
-        let default_delay = Duration::from_secs(2_u64.saturating_pow(earlier_failures)).min(MAX_DEFAULT_DELAY);
-        connection.retry_later(id, delay.unwrap_or(default_delay));
+        connection.retry_later(id, delay.unwrap_or_else(|| DEFAULT_BACKOFF.delay_after(earlier_failures)));
     }
 
     /// Turns a message into a dead letter, or else sends it again later. A non-persistent topic drops it instead.

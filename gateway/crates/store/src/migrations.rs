@@ -122,6 +122,8 @@ fn parse_migration((name, sql): (&'static str, &'static str)) -> Migration {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
+    use tidegate_base::digest::hex;
+
     use super::*;
 
     #[test]
@@ -210,10 +212,6 @@ mod tests {
                 database.query_row("SELECT target FROM push WHERE id = ?", [id], |row| row.get::<_, String>(0));
             assert_eq!(target.unwrap(), after);
         }
-    }
-
-    fn hex(bytes: &[u8]) -> String {
-        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
