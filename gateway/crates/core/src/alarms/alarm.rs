@@ -198,9 +198,8 @@ impl Alarm {
     pub(super) fn with_text_and_severity(self, new: &NewAlarm) -> Result<Self, InvalidInput> {
         let patch =
             serde_json::json!({"text": object::stored_text(&new.object.body, "text"), "severity": new.severity});
-        Ok(self
-            .merge(patch.to_string().as_bytes(), self.updated_ms, &JsonLimits::UNLIMITED, usize::MAX)?
-            .unwrap_or(self))
+        let merged = self.merge(patch.to_string().as_bytes(), self.updated_ms, &JsonLimits::UNLIMITED, usize::MAX)?;
+        Ok(merged.unwrap_or(self))
     }
 
     /// Returns the alarm with this status, or `None` if the status is unchanged.

@@ -314,7 +314,7 @@ impl Writer {
         }
     }
 
-    /// Queues a change that shares the next deferred commit, and does not wait for it.
+    /// Queues a change that shares the next deferred commit, and does not wait for it. Sets [`Change::only_appends`].
     pub async fn submit_deferred(&self, change: Change) {
         let change = Change { only_appends: true, defer_until: Some(self.deferred_commit_at()), ..change };
         self.submit(vec![(change, oneshot::channel().0)], None).await;
