@@ -72,3 +72,56 @@ async fn only_a_file_with_the_section_prunes_subscriptions() {
     assert!(printed.contains(URN) && printed.contains("notification"), "{printed}{errors}");
     gateway.get(SUBSCRIPTION).await.expect(404);
 }
+
+#[tokio::test]
+async fn an_export_keeps_the_limited_subscriber_and_the_metadata_plugin() {
+    let gateway = Gateway::with_config(PUSH_CONFIG).await;
+    let mut endpoint = MockEndpoint::start().await;
+    for site in ["old", "new"] {
+        let script = format!("export default ({{ headers }}) => ({{ ...headers, Site: '{site}' }});");
+        upload_script(&gateway, "stamp&world=metadata", &script).await.expect(201);
+    }
+    gateway.add_user("edge", "courier", "ROLE_INVENTORY_ADMIN,ROLE_INVENTORY_READ").await;
+    let fields = json!({"tidegate": {"metadata": {"plugin": "stamp"}}});
+    let body = deep_merge(subscription(&endpoint.url("/")), &fields);
+    gateway.post(SUBSCRIPTIONS, &body).user("courier", PASSWORD).await.expect(201);
+
+    let mut site = gateway.get(SITE).await.expect(200).json();
+    assert_eq!(site["ngsiSubscriptions"][URN]["subscriber"], "courier");
+    let other = Gateway::with_config(PUSH_CONFIG).await;
+    other.put(SITE, &site).await.expect(200);
+    assert_eq!(other.get(SITE).await.expect(200).json(), site);
+    assert_eq!(other.put(SITE, &site).await.expect(200).json()["changes"], json!([]));
+    upsert(&other, [1], 15).await;
+    assert_eq!(endpoint.next().await.header("site"), "new");
+
+    let table = &mut site["ngsiSubscriptions"][URN];
+    table["metadata"]["plugin"] = "stump".into();
+    table["transforms"] = json!([{"plugin": "window"}]);
+    let refusal = other.put(&format!("{SITE}?dryRun=true"), &site).await.expect(422).json().to_string();
+    assert!(refusal.contains("stump") && refusal.contains("is a processor"), "{refusal}");
+}
+
+#[tokio::test]
+async fn a_table_and_the_plugin_that_reads_it_change_together() {
+    let gateway = Gateway::with_config(PUSH_CONFIG).await;
+    let mut endpoint = MockEndpoint::start().await;
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("site.toml");
+    for (table, floor) in [("rooms", "first"), ("halls", "second")] {
+        fs::write(directory.path().join("rows.csv"), format!("id,floor\nurn:ngsi-ld:Room:1,{floor}\n")).unwrap();
+        let site = format!(
+            "[tables.{table}]\nfile = 'rows.csv'\nkey = 'id'\n\
+             [ngsiSubscriptions.'{URN}']\ntype = 'Subscription'\nentities = [{{ type = 'Room' }}]\n\
+             notification.endpoint.uri = '{}'\n\
+             transforms = [{{ plugin = 'lookup', settings = {{ table = '{table}', key = 'source' }} }}]",
+            endpoint.url("/")
+        );
+        fs::write(&file, site).unwrap();
+        succeed(&gateway, &format!("apply --prune {}", file.display()));
+        upsert(&gateway, [1], floor.len() as u64).await;
+        let notification = endpoint.next().await.json().to_string();
+        assert!(notification.contains(floor), "{notification}");
+    }
+    gateway.wait_for_log("update the plugins of urn:ngsi-ld:Subscription:S").await;
+}

@@ -168,21 +168,6 @@ impl PageEnvelope<'_> {
     }
 }
 
-/// Renders a page of JSON elements from a collection of `total` elements.
-pub fn render_json_page(
-    url: &str,
-    query: &QueryParameters<'_>,
-    name: &str,
-    page: PageRequest,
-    elements: Vec<Value>,
-    total: u64,
-) -> Vec<u8> {
-    let has_more = page.offset() + (elements.len() as u64) < total;
-    let mut body = Vec::new();
-    let push = |element: Value, out: &mut Vec<u8>| out.extend_from_slice(element.to_string().as_bytes());
-    PageEnvelope { url, query, name, page, has_more, total: Some(total) }.render(elements, push, &mut body);
-    body
-}
 
 #[cfg(test)]
 mod tests {
