@@ -1,9 +1,8 @@
 //! `tidegate compact`: seals old measurements at once, and shrinks the database file.
 
-use std::io;
 use std::path::Path;
 
-use anyhow::bail;
+use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use clap::Args;
 use futures_util::StreamExt as _;
@@ -16,6 +15,7 @@ use tidegate_core::history::sealing::job::SealingJob;
 use tidegate_engine::writer::Writer;
 
 use super::client::MAX_RESPONSE_BYTES;
+use super::client::lines::ResponseLines;
 use super::terminal::{eprint, print};
 use super::users_and_tenants::{OfflineStore, ResolvedTarget, TargetArgs};
 
@@ -31,7 +31,11 @@ pub(crate) async fn run(CompactArgs { target }: CompactArgs) -> anyhow::Result<(
     let mut printer = ProgressPrinter::default();
     match target.resolve()? {
         ResolvedTarget::Gateway(client, _) => {
-            client.download(Method::POST, COMPACT_PATH, Bytes::new(), &mut printer).await?;
+            let mut lines = ResponseLines::new(client.open_download(Method::POST, COMPACT_PATH, Bytes::new()).await?);
+            while let Some(line) = lines.next_line(MAX_RESPONSE_BYTES).await? {
+                let progress = serde_json::from_slice::<CompactionProgress>(&line).ok();
+                printer.show(progress.context("cannot read the gateway's response: check TIDEGATE_URL")?);
+            }
         }
         ResolvedTarget::Directory(data) => compact_stopped(&data, target.config.as_deref(), &mut printer).await?,
     }
@@ -69,10 +73,9 @@ async fn compact_stopped(data: &Path, config_file: Option<&Path>, printer: &mut 
     Ok(offline.store.close().await?)
 }
 
-/// Prints the progress when it changes. As a writer, it takes the gateway's response.
+/// Prints the progress when it changes.
 #[derive(Default)]
 struct ProgressPrinter {
-    partial_line: Vec<u8>,
     latest: Option<CompactionProgress>,
 }
 
@@ -88,24 +91,5 @@ impl ProgressPrinter {
             CompactionProgress::Done { .. } | CompactionProgress::Failed { .. } => {}
         }
         self.latest = Some(progress);
-    }
-}
-
-impl io::Write for ProgressPrinter {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        for part in bytes.split_inclusive(|byte| *byte == b'\n') {
-            self.partial_line.extend_from_slice(part);
-            if part.ends_with(b"\n") || self.partial_line.len() > MAX_RESPONSE_BYTES {
-                let progress = serde_json::from_slice(&self.partial_line)
-                    .map_err(|_| io::Error::other("cannot read the gateway's response: check TIDEGATE_URL"))?;
-                self.partial_line.clear();
-                self.show(progress);
-            }
-        }
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }

@@ -42,6 +42,7 @@ use self::retry::ConnectError;
 use super::terminal::escape_line;
 
 pub(crate) mod consumer;
+pub(crate) mod lines;
 pub(crate) mod mqtt;
 pub(crate) mod retry;
 mod server_check;
@@ -575,11 +576,14 @@ fn parse_base_url(url: &str) -> Result<Uri, Error> {
 }
 
 /// Fails if the body stalls for [`REQUEST_TIMEOUT`].
+async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, Error> {
+    let frame = tokio::time::timeout(REQUEST_TIMEOUT, body.frame()).await.map_err(|_| timeout_error())?;
+    Ok(frame.transpose().map_err(transport_error)?.map(|frame| frame.into_data().unwrap_or_default()))
+}
+
 async fn copy_body(mut body: Incoming, out: &mut impl io::Write) -> anyhow::Result<()> {
-    while let Some(frame) = tokio::time::timeout(REQUEST_TIMEOUT, body.frame()).await.map_err(|_| timeout_error())? {
-        if let Ok(data) = frame.map_err(transport_error)?.into_data() {
-            out.write_all(&data)?;
-        }
+    while let Some(chunk) = next_chunk(&mut body).await? {
+        out.write_all(&chunk)?;
     }
     Ok(())
 }

@@ -3,7 +3,6 @@
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use clap::{ArgGroup, Args};
-use http_body_util::BodyExt as _;
 use hyper::Method;
 use serde_json::{Value, json};
 use tidegate_api::devices::DeletionReport;
@@ -12,7 +11,8 @@ use tidegate_server::http::request::encode_path_segment;
 
 use super::manage::TargetArgs;
 use super::values::device_path;
-use crate::cli::client::{GatewayClient, MAX_RESPONSE_BYTES, REQUEST_TIMEOUT, decode};
+use crate::cli::client::lines::ResponseLines;
+use crate::cli::client::{GatewayClient, MAX_RESPONSE_BYTES, decode};
 use crate::cli::terminal::{cell, eprint, print, show_progress, table};
 
 const UNREADABLE: &str = "cannot read the gateway's response: check TIDEGATE_URL";
@@ -135,26 +135,21 @@ async fn send(
         .finish();
     let path =
         format!("{}/values/{}{suffix}?{query}", device_path(&args.target.device), encode_path_segment(&args.value));
-    let mut body = client.open_download(Method::DELETE, &path, Bytes::new()).await?;
+    let mut lines = ResponseLines::new(client.open_download(Method::DELETE, &path, Bytes::new()).await?);
     let verb = if args.yes { "deleted" } else { "found" };
     let mut progress = format!("{verb} nothing");
     let mut error = None;
-    let mut pending = Vec::new();
-    while let Ok(Some(Ok(frame))) = tokio::time::timeout(REQUEST_TIMEOUT, body.frame()).await {
-        pending.extend_from_slice(&frame.into_data().unwrap_or_default());
-        ensure!(pending.len() <= MAX_RESPONSE_BYTES, UNREADABLE);
-        while let Some(end) = memchr::memchr(b'\n', &pending) {
-            let response: Value = serde_json::from_slice(&pending[..end]).context(UNREADABLE)?;
-            pending.drain(..=end);
-            let report: DeletionReport = decode(&response)?;
-            show_progress(&" ".repeat(progress.len()));
-            if report.done {
-                return Ok((report, response));
-            }
-            progress = format!("{verb} {}", extent(&report));
-            show_progress(&progress);
-            error = report.error;
+    while let Ok(Some(line)) = lines.next_line(MAX_RESPONSE_BYTES).await {
+        ensure!(line.len() <= MAX_RESPONSE_BYTES, UNREADABLE);
+        let response: Value = serde_json::from_slice(&line).context(UNREADABLE)?;
+        let report: DeletionReport = decode(&response)?;
+        show_progress(&" ".repeat(progress.len()));
+        if report.done {
+            return Ok((report, response));
         }
+        progress = format!("{verb} {}", extent(&report));
+        show_progress(&progress);
+        error = report.error;
     }
     show_progress(&" ".repeat(progress.len()));
     let reason = error.as_deref().unwrap_or("The connection was lost.");

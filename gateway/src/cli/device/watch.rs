@@ -1,8 +1,5 @@
 //! `tidegate device watch`
 
-use std::io;
-use std::ops::ControlFlow;
-
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use clap::Args;
@@ -14,6 +11,7 @@ use tidegate_api::live::stream::{LIVE_PATH, ValueStreamLine};
 
 use super::lookup::expand_number;
 use super::values::{named_values, value_with_unit};
+use crate::cli::client::lines::ResponseLines;
 use crate::cli::client::{GatewayClient, decode};
 use crate::cli::terminal::{eprint, print};
 
@@ -38,76 +36,40 @@ pub(super) async fn run(client: &GatewayClient, args: &WatchArgs) -> anyhow::Res
         query.append_pair("device", &expand_number(client, device).await);
     }
     let path = format!("{LIVE_PATH}?{}", query.finish());
-    let mut printer = ValuePrinter { args, partial_line: Vec::new(), is_ready: false, printed: 0, outcome: None };
-    let downloaded = client.download(Method::GET, &path, Bytes::new(), &mut printer).await;
-    if let Some(outcome) = printer.outcome {
-        return outcome;
-    }
-    if printer.is_ready {
-        downloaded.context("the connection to the gateway broke; check that it is running")?;
-    } else {
-        downloaded?;
-    }
-    bail!("the gateway ended the stream: it is stopping, the device was deleted, or your access has changed")
-}
-
-/// Receives the bytes of the live stream, and prints its values.
-struct ValuePrinter<'a> {
-    args: &'a WatchArgs,
-    partial_line: Vec<u8>,
-    /// Whether the gateway has accepted the request.
-    is_ready: bool,
-    printed: u64,
-    /// The result of the command, once the printer has ended the download.
-    outcome: Option<anyhow::Result<()>>,
-}
-
-impl ValuePrinter<'_> {
-    fn handle_line(&mut self, line: &[u8]) -> anyhow::Result<ControlFlow<()>> {
-        let line: Value = serde_json::from_slice(line).context("the response is not JSON: check TIDEGATE_URL")?;
+    let mut lines = ResponseLines::new(client.open_download(Method::GET, &path, Bytes::new()).await?);
+    let mut is_ready = false;
+    let mut printed = 0;
+    loop {
+        let line = match lines.next_line(usize::MAX).await {
+            Err(error) if is_ready => {
+                return Err(error).context("the connection to the gateway broke; check that it is running");
+            }
+            line => line?,
+        };
+        let Some(line) = line else {
+            bail!("the gateway ended the stream: it is stopping, the device was deleted, or your access has changed");
+        };
+        let line: Value = serde_json::from_slice(&line).context("the response is not JSON: check TIDEGATE_URL")?;
         match decode(&line)? {
             ValueStreamLine::Ready => {
-                self.is_ready = true;
+                is_ready = true;
                 eprint("waiting for values; press Ctrl-C to stop");
             }
             ValueStreamLine::Skipped { count } => {
                 eprint(&format!("skipped {count} messages that arrived too fast to show"));
             }
             ValueStreamLine::Values(report) => {
-                let rows = if self.args.json { vec![line.to_string()] } else { describe(&report) };
+                let rows = if args.json { vec![line.to_string()] } else { describe(&report) };
                 for row in rows {
                     print(&[row])?;
-                    self.printed += 1;
-                    if self.args.count == Some(self.printed) {
-                        return Ok(ControlFlow::Break(()));
+                    printed += 1;
+                    if args.count == Some(printed) {
+                        return Ok(());
                     }
                 }
             }
             ValueStreamLine::Other => {}
         }
-        Ok(ControlFlow::Continue(()))
-    }
-}
-
-impl io::Write for ValuePrinter<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        for part in bytes.split_inclusive(|byte| *byte == b'\n') {
-            self.partial_line.extend_from_slice(part);
-            if !part.ends_with(b"\n") {
-                break;
-            }
-            let line = std::mem::take(&mut self.partial_line);
-            let handled = self.handle_line(&line);
-            if !matches!(handled, Ok(ControlFlow::Continue(()))) {
-                self.outcome = Some(handled.map(drop));
-                return Err(io::ErrorKind::BrokenPipe.into());
-            }
-        }
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }
 

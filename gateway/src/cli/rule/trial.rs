@@ -1,6 +1,5 @@
 //! `tidegate rule try`
 
-use std::io;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, bail};
@@ -13,6 +12,7 @@ use tidegate_base::text::{pluralize, suggestion};
 use tidegate_site_file::source::SiteFile;
 
 use super::display::{LocalTimes, firing_table, print_warnings};
+use crate::cli::client::lines::ResponseLines;
 use crate::cli::client::{GatewayClient, decode, json_body};
 use crate::cli::csv_options::CsvArgs;
 use crate::cli::site_file::apply::field_errors;
@@ -112,12 +112,9 @@ fn locate_errors(error: anyhow::Error, file: Option<&SiteFile>, name: &str) -> a
 }
 
 async fn send(client: &GatewayClient, request: &NewRuleTrial) -> anyhow::Result<Value> {
-    let mut response = ProgressReader::default();
-    let path = format!("{TRIALS_PATH}?progress=true");
-    let downloaded = client.download(Method::POST, &path, json_body(request), &mut response).await;
+    let last_line = follow(client, request).await;
     show_progress("");
-    downloaded?;
-    let report = response.last_line;
+    let report = last_line?;
     if report.get("firings").is_none() {
         let message = decode::<TrialProgress>(&report).ok().and_then(|progress| progress.message);
         bail!("the trial did not finish: {}", message.as_deref().unwrap_or("the response ended early"));
@@ -125,30 +122,18 @@ async fn send(client: &GatewayClient, request: &NewRuleTrial) -> anyhow::Result<
     Ok(report)
 }
 
-/// Receives lines of JSON: the progress, and then the report.
-#[derive(Default)]
-struct ProgressReader {
-    partial_line: Vec<u8>,
-    last_line: Value,
-}
-
-impl io::Write for ProgressReader {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        for part in bytes.split_inclusive(|byte| *byte == b'\n') {
-            self.partial_line.extend_from_slice(part);
-            if part.ends_with(b"\n") {
-                self.last_line = serde_json::from_slice(&std::mem::take(&mut self.partial_line))?;
-            }
-        }
-        if let Ok(TrialProgress { percent: Some(percent), .. }) = decode(&self.last_line) {
+/// Receives lines of JSON: the progress, and then the report. Returns the last one.
+async fn follow(client: &GatewayClient, request: &NewRuleTrial) -> anyhow::Result<Value> {
+    let path = format!("{TRIALS_PATH}?progress=true");
+    let mut lines = ResponseLines::new(client.open_download(Method::POST, &path, json_body(request)).await?);
+    let mut last_line = Value::Null;
+    while let Some(line) = lines.next_line(usize::MAX).await? {
+        last_line = serde_json::from_slice(&line)?;
+        if let Ok(TrialProgress { percent: Some(percent), .. }) = decode(&last_line) {
             show_progress(&format!("trying: {percent} %"));
         }
-        Ok(bytes.len())
     }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
+    Ok(last_line)
 }
 
 fn timeline(RuleTrial { findings, .. }: &RuleTrial) -> Vec<String> {
