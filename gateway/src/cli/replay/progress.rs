@@ -1,26 +1,15 @@
 //! What the commands say about a replay's start, progress and end.
 
-use std::io::{self, IsTerminal as _};
-use std::time::{Duration, Instant};
-
 use anyhow::bail;
 use tidegate_base::text::pluralize;
-use tidegate_base::text::shorten;
 use tidegate_core::replay::{ReplayPhase, ReplayStatus};
 
-use crate::cli::terminal::{eprint, escape_line, show_progress};
-
-/// How often progress is shown on a terminal, and how often it gets a line in a log.
-const TERMINAL_INTERVAL: Duration = Duration::from_millis(250);
-const LOG_INTERVAL: Duration = Duration::from_secs(10);
-const MAX_LINE_CHARS: usize = 500;
+use crate::cli::terminal::{Progress, eprint, escape_line};
 
 /// Reports on standard error how a replay goes.
 pub(super) struct ProgressReport {
     shown_notices: usize,
-    shown_at: Instant,
-    /// The length of the progress line that the terminal shows.
-    shown_width: usize,
+    progress: Progress,
 }
 
 impl ProgressReport {
@@ -28,7 +17,7 @@ impl ProgressReport {
     pub(super) fn begin(status: &ReplayStatus) -> Self {
         let ReplayStatus { total, from, to, .. } = status;
         eprint(&format!("history has {} from {from} to {to}", pluralize(*total, "record")));
-        let mut report = Self { shown_notices: 0, shown_at: Instant::now(), shown_width: 0 };
+        let mut report = Self { shown_notices: 0, progress: Progress::start() };
         report.show_notices(status);
         report
     }
@@ -41,28 +30,11 @@ impl ProgressReport {
     }
 
     pub(super) fn update(&mut self, status: &ReplayStatus) {
-        let is_terminal = io::stderr().is_terminal();
-        if self.shown_at.elapsed() < if is_terminal { TERMINAL_INTERVAL } else { LOG_INTERVAL } {
-            return;
-        }
-        self.shown_at = Instant::now();
-        let line = progress_line(status);
-        if is_terminal {
-            show_progress(&self.pad(&line));
-        } else {
-            eprint(&line);
-        }
-    }
-
-    /// Makes the line cover the previous ones. It can quote a receiver's error, and `format!` panics on a large width.
-    fn pad(&mut self, line: &str) -> String {
-        let line = escape_line(&shorten(line, MAX_LINE_CHARS));
-        self.shown_width = self.shown_width.max(line.chars().count());
-        format!("{line:<0$}", self.shown_width)
+        self.progress.show(&progress_line(status));
     }
 
     pub(super) fn clear(&self) {
-        show_progress(&" ".repeat(self.shown_width));
+        self.progress.clear();
     }
 
     /// Returns the summary, or fails unless the replay has finished.
@@ -102,16 +74,4 @@ pub(super) fn progress_line(status: &ReplayStatus) -> String {
         (None, None) => String::new(),
     };
     format!("{percent} % read, up to {reached}; {} sent{waiting}", pluralize(*sent, "message"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn huge_progress_line_is_shortened() {
-        let mut report = ProgressReport { shown_notices: 0, shown_at: Instant::now(), shown_width: 0 };
-        assert_eq!(report.pad(&"ü".repeat(100_000)), "ü".repeat(MAX_LINE_CHARS) + "…");
-        assert_eq!(report.pad("done").len(), MAX_LINE_CHARS + 1);
-    }
 }

@@ -5,8 +5,10 @@
 
 mod byte_progress;
 pub(crate) mod payload_display;
+mod progress;
 
 pub(crate) use self::byte_progress::ByteProgress;
+pub(crate) use self::progress::Progress;
 
 use std::io::{self, IsTerminal as _, Write as _};
 

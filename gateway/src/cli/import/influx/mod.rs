@@ -10,7 +10,6 @@ pub(super) mod options;
 mod plan;
 mod points;
 mod policy;
-mod progress;
 mod source;
 mod upload;
 

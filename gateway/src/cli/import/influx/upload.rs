@@ -13,11 +13,10 @@ use tokio::task::JoinHandle;
 use super::journal::{Journal, JournalEntry, SeriesProgress};
 use super::plan::SeriesPlan;
 use super::points::{JsonPoint, read_points, to_series};
-use super::progress::Progress;
 use super::source::ImportSource;
 use super::source::survey::ErrorTally;
 use crate::cli::client::{GatewayClient, json_body};
-use crate::cli::terminal::eprint;
+use crate::cli::terminal::{Progress, eprint};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 

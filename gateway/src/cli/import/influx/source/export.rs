@@ -15,7 +15,7 @@ use super::line_reader::{LineReader, UNREADABLE};
 use super::spool::Spool;
 use super::survey::{SourceColumn, SourceSeries, Survey};
 use crate::cli::import::influx::options::InfluxImportOptions;
-use crate::cli::import::influx::progress::Progress;
+use crate::cli::terminal::Progress;
 
 const LINES_PER_PROGRESS: usize = 100_000;
 const EXCERPT_BYTES: usize = 100;

@@ -14,8 +14,7 @@ use tidegate_influx::line_protocol::{Precision, parse_line};
 use super::query_client::{QueryClient, ResponseTooLarge, Row, cell};
 use super::survey::{SourceColumn, SourcePolicy, SourceSeries, Survey, ValueVisitor};
 use crate::cli::import::influx::options::InfluxImportOptions;
-use crate::cli::import::influx::progress::Progress;
-use crate::cli::terminal::eprint;
+use crate::cli::terminal::{Progress, eprint};
 
 const PAGE_CELLS: usize = 100_000;
 const MAX_PAGE_ROWS: usize = 20_000;
