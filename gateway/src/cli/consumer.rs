@@ -1,7 +1,6 @@
 //! `tidegate consumer`: inspect and unsubscribe the consumers of queues, and manage their dead letters.
 
 use anyhow::{Context as _, ensure};
-use bytes::Bytes;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use hyper::Method;
@@ -128,7 +127,7 @@ async fn skip(
 ) -> anyhow::Result<()> {
     let query = message_id.map(|id| format!("?messageId={id}")).unwrap_or_default();
     let path = format!("{}/skip{query}", consumer_path(client, args, consumer).await?);
-    let skipped: Value = client.send_unlimited(Method::POST, &path, Bytes::new()).await?;
+    let skipped: Value = client.call(Method::POST, &path).await?;
     print_response(args.scope.json, &skipped, dead_letter_lines)
 }
 

@@ -1,7 +1,6 @@
 //! The commands for dead letters, which `tidegate output` and `tidegate consumer` share.
 
 use anyhow::ensure;
-use bytes::Bytes;
 use clap::{Args, Subcommand, value_parser};
 use hyper::Method;
 use serde_json::{Value, json};
@@ -87,7 +86,7 @@ async fn retry(client: &GatewayClient, path: &str, message_ids: &[u64], json: bo
     let mut results = Vec::new();
     let mut delivered = 0;
     for (number, id) in (1..).zip(&ids) {
-        let response = client.send_unlimited::<Value>(Method::POST, &format!("{path}/{id}/retry"), Bytes::new()).await;
+        let response = client.call::<Value>(Method::POST, &format!("{path}/{id}/retry")).await;
         // A full list may have dropped the dead letter since it was listed.
         let mut result = if_found(response)?.unwrap_or_else(|| {
             let error = Some("there is no such dead letter".to_owned());
@@ -116,7 +115,7 @@ async fn retry(client: &GatewayClient, path: &str, message_ids: &[u64], json: bo
 
 async fn discard(client: &GatewayClient, path: &str, message_ids: &[u64], json: bool) -> anyhow::Result<()> {
     let response: Value = if message_ids.is_empty() {
-        client.send_unlimited(Method::DELETE, path, Bytes::new()).await?
+        client.call(Method::DELETE, path).await?
     } else {
         for id in message_ids {
             client.delete(&format!("{path}/{id}")).await?;

@@ -333,8 +333,8 @@ impl GatewayClient {
         read_json(response.await.map_err(|_| timeout())??).await
     }
 
-    /// Sends a request with an optional JSON `body`. The response has no time or size limit, so the gateway can compile
-    /// a plugin or wait for an endpoint first.
+    /// Sends a request with a JSON `body`. The response has no time or size limit, so the gateway can compile a
+    /// plugin or wait for an endpoint first.
     pub(crate) async fn send_unlimited<T: DeserializeOwned>(
         &self,
         method: Method,
@@ -342,6 +342,11 @@ impl GatewayClient {
         body: Bytes,
     ) -> anyhow::Result<T> {
         read_json(self.open_download(method, path, body).await?).await
+    }
+
+    /// Like [`GatewayClient::send_unlimited`], without a body.
+    pub(crate) async fn call<T: DeserializeOwned>(&self, method: Method, path: &str) -> anyhow::Result<T> {
+        self.send_unlimited(method, path, Bytes::new()).await
     }
 
     /// Fetches every page of a collection and concatenates the arrays in the field `name`.

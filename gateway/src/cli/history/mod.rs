@@ -118,7 +118,7 @@ impl HistoryArgs {
 pub(crate) async fn run(args: HistoryArgs) -> anyhow::Result<()> {
     if args.month.is_some() {
         show_progress("reading the month");
-        let response = args.gateway.client()?.send_unlimited(Method::GET, &args.path(), Bytes::new()).await;
+        let response = args.gateway.client()?.call(Method::GET, &args.path()).await;
         show_progress("");
         return print_response(args.json, &response?, record::to_lines);
     }

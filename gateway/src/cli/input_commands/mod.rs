@@ -12,10 +12,8 @@ mod plugin_options;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use bytes::Bytes;
 use clap::{Args, Subcommand};
 use hyper::Method;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
 use serde_json::value::RawValue;
 use tidegate_api::inputs::INPUTS_PATH;
@@ -180,12 +178,12 @@ pub(crate) async fn run(InputArgs { gateway, json, command }: InputArgs) -> anyh
             print_pages(json, "entities", entities, entity_table, "there are no such entities")
         }
         InputCommand::Approve(input) => {
-            let response: Value = request(&client, Method::POST, &input.path("/approve"), None).await?;
+            let response: Value = client.call(Method::POST, &input.path("/approve")).await?;
             let to_lines = |InputApproval { approved }: &InputApproval| vec![format!("entities: {approved} approved")];
             print_response(json, &response, to_lines)
         }
         InputCommand::Show(input) => {
-            let found: InputJson = request(&client, Method::GET, &input.path(""), None).await?;
+            let found: InputJson = client.call(Method::GET, &input.path("")).await?;
             if json { print(&[found.to_text()]) } else { print(&input_lines(&found)?) }
         }
         InputCommand::Read { input, request } => equipment::read(&client, &input.path("/query"), &request, json).await,
@@ -213,7 +211,7 @@ pub(crate) async fn run(InputArgs { gateway, json, command }: InputArgs) -> anyh
         }
         InputCommand::DiscardHeld { input, all } => {
             let path = input.path(&format!("/held?all={all}"));
-            let response: Value = request(&client, Method::DELETE, &path, None).await?;
+            let response: Value = client.call(Method::DELETE, &path).await?;
             let to_lines =
                 |InputDiscard { discarded }: &InputDiscard| vec![format!("held messages: {discarded} discarded")];
             print_response(json, &response, to_lines)
@@ -229,7 +227,7 @@ async fn set_enabled(
     consent: &RuleConsent,
     json: bool,
 ) -> anyhow::Result<()> {
-    let mut current: InputJson = request(client, Method::GET, &input.path(""), None).await?;
+    let mut current: InputJson = client.call(Method::GET, &input.path("")).await?;
     // Saving an unchanged input would still interrupt its connection.
     if current.fields["enabled"] != enabled {
         current.fields["enabled"] = enabled.into();
@@ -244,7 +242,7 @@ async fn set_enabled(
 }
 
 async fn release(client: &GatewayClient, input: &InputName, json: bool) -> anyhow::Result<()> {
-    let response: Value = request(client, Method::POST, &input.path("/release"), None).await?;
+    let response: Value = client.call(Method::POST, &input.path("/release")).await?;
     if json {
         return print(&[response]);
     }
@@ -261,7 +259,7 @@ async fn release(client: &GatewayClient, input: &InputName, json: bool) -> anyho
 
 async fn suggest_discovery(client: &GatewayClient) {
     // An older gateway does not have this route.
-    let Ok(overview) = request::<DiscoveryOverview>(client, Method::GET, DISCOVERY_PATH, None).await else { return };
+    let Ok(overview) = client.call::<DiscoveryOverview>(Method::GET, DISCOVERY_PATH).await else { return };
     for DiscoveryOffer { format, .. } in overview.offers {
         eprint(&format!(
             "devices announce themselves; read them with `tidegate input create {format} --discovery {format}`"
@@ -302,7 +300,7 @@ async fn update(
     json: bool,
 ) -> anyhow::Result<()> {
     let DefinitionArgs { input, options } = definition;
-    let mut current: InputJson = request(client, Method::GET, &input.path(""), None).await?;
+    let mut current: InputJson = client.call(Method::GET, &input.path("")).await?;
     let before = current.take_status()?;
     let mut updated = store(client, input, options, current.fields, Some(current.decoder), consent).await?;
     if !json {
@@ -310,7 +308,7 @@ async fn update(
     }
     if before.held_messages > 0 {
         // The gateway retries by itself after a change. This waits until it has finished.
-        request::<Value>(client, Method::POST, &input.path("/release"), None).await?;
+        client.call::<Value>(Method::POST, &input.path("/release")).await?;
         updated.fields["status"] = client.get_unlimited(&input.path("")).await?["status"].take();
         if !json {
             print(&[describe_release(&input.name, &before, &updated.status()?)])?;
@@ -347,7 +345,8 @@ async fn put(
     body: &InputJson,
     consent: &RuleConsent,
 ) -> anyhow::Result<InputJson> {
-    request(client, Method::PUT, &consent.path(&input.path("")), Some(body)).await.map_err(ask_for_consent)
+    let path = consent.path(&input.path(""));
+    client.send_unlimited(Method::PUT, &path, body.to_text().into()).await.map_err(ask_for_consent)
 }
 
 fn stored_lines(verb: &str, InputJson { fields, .. }: &InputJson) -> Vec<String> {
@@ -371,15 +370,4 @@ fn describe_release(name: &str, before: &InputStatus, after: &InputStatus) -> St
 fn print_messages(json: bool, response: Value, empty_notice: &str) -> anyhow::Result<()> {
     let to_lines = |list: &InputMessages| list.messages.iter().flat_map(message_lines).collect();
     print_table(json, response, to_lines, empty_notice)
-}
-
-/// Sends a request without a time or size limit, because the gateway may have to compile a decoder or decode many
-/// messages, and responses contain payloads.
-async fn request<T: DeserializeOwned>(
-    client: &GatewayClient,
-    method: Method,
-    path: &str,
-    body: Option<&InputJson>,
-) -> anyhow::Result<T> {
-    client.send_unlimited(method, path, body.map(|body| Bytes::from(body.to_text())).unwrap_or_default()).await
 }

@@ -1,6 +1,5 @@
 //! The commands for held messages, which `tidegate output` and `tidegate subscription` share.
 
-use bytes::Bytes;
 use clap::{Args, Subcommand};
 use hyper::Method;
 use tidegate_api::held_messages::{HeldDiscard, HeldMessage, HeldMessages, HeldRelease};
@@ -70,14 +69,14 @@ async fn list(client: &GatewayClient, path: &str, json: bool) -> anyhow::Result<
 }
 
 async fn release(client: &GatewayClient, path: &str, json: bool) -> anyhow::Result<()> {
-    let response = client.send_unlimited(Method::POST, path, Bytes::new()).await?;
+    let response = client.call(Method::POST, path).await?;
     print_response(json, &response, |HeldRelease { passed, dropped, held }: &HeldRelease| {
         vec![format!("messages: {passed} passed, {dropped} dropped, {held} held")]
     })
 }
 
 async fn discard(client: &GatewayClient, path: &str, json: bool) -> anyhow::Result<()> {
-    let response = client.send_unlimited(Method::DELETE, path, Bytes::new()).await?;
+    let response = client.call(Method::DELETE, path).await?;
     print_response(json, &response, |HeldDiscard { discarded, held }: &HeldDiscard| {
         vec![format!("messages: {discarded} discarded, {held} held")]
     })

@@ -7,7 +7,6 @@ mod options;
 use std::collections::BTreeMap;
 
 use anyhow::{bail, ensure};
-use bytes::Bytes;
 use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser};
 use clap::{Args, Subcommand};
 use hyper::Method;
@@ -276,7 +275,7 @@ impl OutputCommands {
         for name in reset {
             fields[name] = Value::Null;
         }
-        let active: ActivePlugins = self.client.send_unlimited(Method::GET, &path(&output, ""), Bytes::new()).await?;
+        let active: ActivePlugins = self.client.call(Method::GET, &path(&output, "")).await?;
         let selection = queue.selection.upload_files(&self.client).await?;
         let ended_state = EndedState::of_update(&self.client, &output.id, &active, &selection).await?;
         let path = path(&output, if *discard_state { "?discardState=true" } else { "" });
@@ -317,7 +316,7 @@ impl OutputCommands {
     async fn test(&self, output: &OutputName) -> anyhow::Result<()> {
         // The request waits for the endpoint, which may take longer than other requests are allowed to.
         let path = path(&self.find(output).await?, "/test");
-        let result: Value = self.client.send_unlimited(Method::POST, &path, Bytes::new()).await?;
+        let result: Value = self.client.call(Method::POST, &path).await?;
         if self.json {
             print(&[&result])?;
         }

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use anyhow::ensure;
-use bytes::Bytes;
 use clap::builder::NonEmptyStringValueParser;
 use clap::error::ErrorKind;
 use clap::{Args, Subcommand};
@@ -216,7 +215,7 @@ async fn roll_back(
     }
     // The gateway may have to compile the earlier version first.
     let path = target.rollback_path(consent);
-    let response: Value = client.send_unlimited(Method::POST, &path, Bytes::new()).await.map_err(ask_for_consent)?;
+    let response: Value = client.call(Method::POST, &path).await.map_err(ask_for_consent)?;
     let PluginRollback { current, replaced } = decode(&response)?;
     let new = versioned_name(&current.plugin, current.version);
     let old = versioned_name(&replaced.plugin, replaced.version);
@@ -238,8 +237,7 @@ struct DriverInput<'a> {
 impl<'a> DriverInput<'a> {
     /// Returns `None` for an input with a decoder.
     async fn fetch(client: &GatewayClient, name: &'a str) -> anyhow::Result<Option<Self>> {
-        let mut fields: BTreeMap<String, Box<RawValue>> =
-            client.send_unlimited(Method::GET, &input_path(name), Bytes::new()).await?;
+        let mut fields: BTreeMap<String, Box<RawValue>> = client.call(Method::GET, &input_path(name)).await?;
         let Some(driver) = fields.remove("driver") else { return Ok(None) };
         // The status can hold a payload that exceeds the size limit of a request.
         fields.remove("status");

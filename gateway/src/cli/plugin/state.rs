@@ -1,7 +1,6 @@
 //! `tidegate plugin state`: shows and deletes what the plugins of a subscription, an output or an input have stored.
 
 use anyhow::ensure;
-use bytes::Bytes;
 use clap::{ArgGroup, Args};
 use hyper::Method;
 use serde_json::value::RawValue;
@@ -66,7 +65,7 @@ impl StateArgs {
 pub(super) async fn run(client: &GatewayClient, args: &StateArgs, json: bool) -> anyhow::Result<()> {
     let method = if args.reset { Method::DELETE } else { Method::GET };
     // As text, so that numbers keep their digits.
-    let response: Box<RawValue> = client.send_unlimited(method, &args.path(), Bytes::new()).await?;
+    let response: Box<RawValue> = client.call(method, &args.path()).await?;
     let PluginStates { plugins } = serde_json::from_str(response.get())?;
     let is_one_entry = args.device.is_some() || args.key.is_some();
     let lines: Vec<String> = if json {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use hyper::Method;
@@ -158,7 +157,7 @@ pub(super) async fn create(client: &GatewayClient, args: &CreateArgs, json: bool
 
 pub(super) async fn update(client: &GatewayClient, args: &UpdateArgs, json: bool) -> anyhow::Result<()> {
     let UpdateArgs { name, reset, discard_state, selection } = args;
-    let mut definition: Definition = client.send_unlimited(Method::GET, &subscription_path(name), Bytes::new()).await?;
+    let mut definition: Definition = client.call(Method::GET, &subscription_path(name)).await?;
     let active: ActivePlugins = serde_json::from_str(&serde_json::to_string(&definition.tidegate)?)?;
     let selection = selection.upload_files(client).await?;
     let ended_state = EndedState::of_update(client, &definition.id, &active, &selection).await?;
