@@ -32,7 +32,6 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use serde_json::Value;
 use serde_json::value::RawValue;
 use tidegate_api::plugins::PLUGINS_PATH;
 use tidegate_api::plugins::plugin_json::{PluginQuarantine, PluginSummary, VersionSummary};
@@ -176,7 +175,6 @@ pub(crate) async fn explain(args: ExplainArgs) -> anyhow::Result<()> {
 pub(crate) async fn run(args: PluginArgs) -> anyhow::Result<()> {
     let PluginArgs { gateway, json, command } = args;
     let client = || gateway.client();
-    let show = |response: Value, rows: Vec<String>| if json { print(&[response]) } else { print(&rows) };
     match command {
         PluginCommand::New(args) => new_project::run(&args),
         PluginCommand::List => {
@@ -194,16 +192,14 @@ pub(crate) async fn run(args: PluginArgs) -> anyhow::Result<()> {
         }
         PluginCommand::Show { name, version } => {
             let version = client()?.get(&plugin_path(&name, version.as_deref())).await?;
-            let rows = field_lines(&version);
-            show(version, rows)
+            print_response(json, &version, field_lines)
         }
         PluginCommand::Upload { file, name, world, settings } => {
             let client = client()?;
             let version = choice::upload(&client, &file, name, world, settings).await?;
             let uploaded = decode(&version)?;
             let needs_settings = version.get("configure").is_some();
-            let rows = field_lines(&version);
-            show(version, rows)?;
+            print_response(json, &version, field_lines)?;
             if needs_settings {
                 eprint("the plugin was uploaded; it needs settings where it is used, as the line `configure` says");
             }
@@ -216,8 +212,7 @@ pub(crate) async fn run(args: PluginArgs) -> anyhow::Result<()> {
         PluginCommand::Release { name, version } => {
             let path = format!("{}/release", plugin_path(&name, version.as_deref()));
             let response = client()?.upload(&path, "application/json", Bytes::new()).await?;
-            let rows = field_lines(&response);
-            show(response, rows)
+            print_response(json, &response, field_lines)
         }
         PluginCommand::Try(args) => match args.gateway_plugin_name() {
             Some(name) => {
@@ -236,17 +231,13 @@ pub(crate) async fn run(args: PluginArgs) -> anyhow::Result<()> {
         PluginCommand::Logs { name, follow } => logs::run(&client()?, &name, follow, json).await,
         PluginCommand::Check(args) => {
             let report = offline::check(args).await?;
-            let rows = field_lines(&report);
-            show(report, rows)
+            print_response(json, &report, field_lines)
         }
         PluginCommand::Compile(args) => compile::run(&args),
         PluginCommand::Delete { name, version } => {
             Ok(client()?.delete(&plugin_path(&name, version.as_deref())).await?)
         }
-        PluginCommand::Rollout(command) => match rollout::run(&client()?, command).await? {
-            Some((canary, rows)) => show(canary, rows),
-            None => Ok(()),
-        },
+        PluginCommand::Rollout(command) => rollout::run(&client()?, command, json).await,
     }
 }
 

@@ -8,7 +8,7 @@ use anyhow::ensure;
 use clap::builder::NonEmptyStringValueParser;
 use clap::error::ErrorKind;
 use clap::{Args, Subcommand};
-use hyper::{Method, StatusCode};
+use hyper::Method;
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 use tidegate_api::plugins::canary_json::{Canary, NewCanary, PluginRollback};
@@ -16,11 +16,12 @@ use tidegate_api::plugins::plugin_use::PluginUse;
 use tidegate_engine::subscription_extension::{PluginRef, PluginSettings};
 
 use super::ended_state::EndedState;
-use crate::cli::client::{GatewayClient, decode};
+use crate::cli::client::{GatewayClient, decode, if_found};
 use crate::cli::plugin::arguments::{
     field_lines, input_path, parse_raw_json, parse_version, subscription_path, versioned_name,
 };
 use crate::cli::rule_targets::{RuleConsent, ask_for_consent};
+use crate::cli::terminal::{print, print_response};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum RolloutCommand {
@@ -141,14 +142,11 @@ impl fmt::Display for Target {
     }
 }
 
-/// Runs a rollout command. Returns the gateway's response and its text form, if there is anything to print.
+/// Runs a rollout command.
 ///
 /// # Errors
 /// Fails if the gateway is unreachable or refuses the request.
-pub(crate) async fn run(
-    client: &GatewayClient,
-    command: RolloutCommand,
-) -> anyhow::Result<Option<(Value, Vec<String>)>> {
+pub(crate) async fn run(client: &GatewayClient, command: RolloutCommand, json: bool) -> anyhow::Result<()> {
     match command {
         RolloutCommand::Roll { selection, share, settings, place, consent } => {
             let (target, plugin, version) = selection.parse().unwrap_or_else(|error| error.exit());
@@ -157,7 +155,8 @@ pub(crate) async fn run(
             if let (Target::Input(name), None) = (&target, share)
                 && let Some(input) = DriverInput::fetch(client, name).await?
             {
-                return input.roll(client, plugin, version, settings.as_deref(), &consent).await.map(Some);
+                let (saved, line) = input.roll(client, plugin, version, settings.as_deref(), &consent).await?;
+                return if json { print(&[saved]) } else { print(&[line]) };
             }
             let request = NewCanary { plugin, version, settings, share: share.unwrap_or(1.0), place };
             let created = client.put(&target.canary_path(), &request).await?;
@@ -188,30 +187,21 @@ pub(crate) async fn run(
                     format!("{target} uses {new} (was {old})")
                 }
             };
-            Ok(Some((created, vec![line])))
+            if json { print(&[created]) } else { print(&[line]) }
         }
         RolloutCommand::Canary(target) => {
             let canary = client.get(&target.into_target().canary_path()).await?;
-            let rows = field_lines(&canary);
-            Ok(Some((canary, rows)))
+            print_response(json, &canary, field_lines)
         }
-        RolloutCommand::Promote { target, consent } => {
-            promote(client, &target.into_target(), &consent).await.map(|()| None)
-        }
-        RolloutCommand::Rollback { target, consent } => roll_back(client, &target.into_target(), &consent).await,
+        RolloutCommand::Promote { target, consent } => promote(client, &target.into_target(), &consent).await,
+        RolloutCommand::Rollback { target, consent } => roll_back(client, &target.into_target(), &consent, json).await,
     }
 }
 
 /// Removes the canary. Without one, it restores the plugin that the last roll or promotion replaced.
-async fn roll_back(
-    client: &GatewayClient,
-    target: &Target,
-    consent: &RuleConsent,
-) -> anyhow::Result<Option<(Value, Vec<String>)>> {
-    match client.delete(&target.canary_path()).await {
-        Ok(()) => return Ok(None),
-        Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {}
-        Err(error) => return Err(error.into()),
+async fn roll_back(client: &GatewayClient, target: &Target, consent: &RuleConsent, json: bool) -> anyhow::Result<()> {
+    if if_found(client.delete(&target.canary_path()).await)?.is_some() {
+        return Ok(());
     }
     // The gateway may have to compile the earlier version first.
     let path = target.rollback_path(consent);
@@ -224,7 +214,7 @@ async fn roll_back(
     } else {
         format!("{target} uses {new} (was {old})")
     };
-    Ok(Some((response, vec![line])))
+    if json { print(&[response]) } else { print(&[line]) }
 }
 
 /// An input with a driver. It cannot have a canary, so it is saved again with the other version.
@@ -252,7 +242,7 @@ impl<'a> DriverInput<'a> {
         version: Option<u32>,
         settings: Option<&RawValue>,
         consent: &RuleConsent,
-    ) -> anyhow::Result<(Value, Vec<String>)> {
+    ) -> anyhow::Result<(Value, String)> {
         let Self { name, mut fields, driver } = self;
         let old = versioned_name(&driver.plugin, driver.version);
         ensure!(plugin == driver.plugin, "input {name} uses {old}; choose another driver with `tidegate input update`");
@@ -263,7 +253,7 @@ impl<'a> DriverInput<'a> {
         let saved: Value = client.send_unlimited(Method::PUT, &path, body.into()).await.map_err(ask_for_consent)?;
         let new: PluginUse = decode(&saved["driver"])?;
         let line = format!("input {name} uses {} (was {old})", versioned_name(&new.plugin, new.version));
-        Ok((saved, vec![line]))
+        Ok((saved, line))
     }
 }
 
