@@ -13,7 +13,7 @@ use tidegate_dsh::streams::handlers::STREAMS_PATH;
 use tidegate_server::http::request::encode_path_segment;
 
 use super::client::{ClientArgs, GatewayClient, decode, if_found};
-use super::terminal::{eprint, labelled_lines, print, print_response, print_table, table};
+use super::terminal::{eprint, labelled_lines, list_cell, print, print_response, print_table, table};
 
 const COLUMNS: [&str; 4] = ["ID", "KEY", "PUBLISH", "SUBSCRIBE"];
 
@@ -190,8 +190,7 @@ fn client_table(list: &ApiClientList) -> Vec<String> {
 fn cells(client: &ApiClientBody) -> Vec<String> {
     let topics = |action: AclAction| {
         let entries = client.acl.iter().filter(|entry| entry.action == action);
-        let topics: Vec<_> = entries.map(|entry| format!("{}/{}", entry.stream, entry.topic)).collect();
-        if topics.is_empty() { "-".to_owned() } else { topics.join(" ") }
+        list_cell(entries.map(|entry| format!("{}/{}", entry.stream, entry.topic)), " ")
     };
     let key = if client.has_key { "yes" } else { "no" };
     vec![client.id.clone(), key.to_owned(), topics(AclAction::Publish), topics(AclAction::Subscribe)]

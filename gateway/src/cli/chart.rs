@@ -8,7 +8,7 @@ use tidegate_api::devices::{CHARTS_PATH, ChartFields, ChartList, PinnedChart};
 
 use super::client::{ClientArgs, GatewayClient, decode};
 use super::item::{ItemKind, SaveMode};
-use super::terminal::{labelled_lines, optional_cell, print_response, print_table, table};
+use super::terminal::{labelled_lines, list_cell, optional_cell, print_response, print_table, table};
 
 const CHARTS: ItemKind = ItemKind { noun: "chart", path: CHARTS_PATH };
 
@@ -159,13 +159,12 @@ fn row(chart: &PinnedChart) -> Vec<String> {
 
 fn chart_lines(chart: &PinnedChart) -> Vec<String> {
     let fields = fields_of(chart);
-    let list_cell = |values: &[String]| if values.is_empty() { "-".to_owned() } else { values.join(", ") };
     let marks = if fields.marks == Some(false) { "no" } else { "yes" };
     labelled_lines([
         ("name", chart.name.clone()),
         ("range", range_cell(&fields)),
-        ("values", list_cell(&fields.values)),
-        ("consumption", list_cell(&fields.consumption)),
+        ("values", list_cell(&fields.values, ", ")),
+        ("consumption", list_cell(&fields.consumption, ", ")),
         ("per", optional_cell(fields.per)),
         ("marks", marks.to_owned()),
     ])

@@ -14,7 +14,7 @@ use super::client::{GatewayClient, decode, decode_all};
 use super::dead_letters::{DeadLetterCommand, dead_letter_lines};
 use super::queue::{QueueScope, duration_cell};
 use super::replay::ReplayOptions;
-use super::terminal::{cell, labelled_lines, optional_cell, print, print_pages, print_response, table};
+use super::terminal::{cell, labelled_lines, list_cell, optional_cell, print, print_pages, print_response, table};
 
 const COLUMNS: [&str; 11] = [
     "QUEUE",
@@ -245,5 +245,5 @@ fn state_cell(consumer: &TopicConsumer) -> String {
     if let Some(count) = consumer.dead_letters {
         states.push(pluralize(count, "dead letter"));
     }
-    if states.is_empty() { "-".to_owned() } else { states.join(",") }
+    list_cell(states, ",")
 }

@@ -12,7 +12,7 @@ use tidegate_broker::TopicPermissions;
 use tidegate_server::http::request::encode_path_segment;
 
 use super::client::{ClientArgs, GatewayClient};
-use super::terminal::{eprint, optional_cell, print, print_pages, print_response, print_table, table};
+use super::terminal::{eprint, list_cell, optional_cell, print, print_pages, print_response, print_table, table};
 
 /// Longer topics, payloads and lists of filters are shortened in tables.
 const MAX_CELL_CHARS: usize = 80;
@@ -281,7 +281,7 @@ fn session_table(sessions: &[MqttSession]) -> Vec<String> {
             session.user.clone(),
             connected.to_owned(),
             optional_cell(session.expires_at.as_ref()),
-            shorten(&join_filters(&session.filters, " ")),
+            shorten(&list_cell(&session.filters, " ")),
             session.subscriptions.to_string(),
             session.queued.to_string(),
             session.queued_bytes.to_string(),
@@ -313,16 +313,12 @@ fn permission_table(users: &[MqttPermissions]) -> Vec<String> {
     }
     let rows = users.iter().map(|MqttPermissions { user, publish, subscribe, deny, acl }| {
         let mut row = vec![user.clone()];
-        row.extend([publish, subscribe, deny].map(|filters| join_filters(filters, " ")));
-        row.push(join_filters(acl, "; "));
+        row.extend([publish, subscribe, deny].map(|filters| list_cell(filters, " ")));
+        row.push(list_cell(acl, "; "));
         row.truncate(headers.len());
         row
     });
     table(&headers, headers.len(), rows)
-}
-
-fn join_filters(filters: &[String], separator: &str) -> String {
-    if filters.is_empty() { "-".to_owned() } else { filters.join(separator) }
 }
 
 fn shorten(text: &str) -> String {

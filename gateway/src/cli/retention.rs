@@ -3,7 +3,7 @@
 use anyhow::bail;
 use clap::{Args, Subcommand};
 use tidegate_api::storage::retention::{RETENTION_PATH, Retention, RetentionSettings};
-use tidegate_base::text::format_bytes;
+use tidegate_base::text::{format_bytes, pluralize};
 use tidegate_core::retention_period::RetentionOrigin;
 use tidegate_server::http::open_enum::OpenEnum;
 
@@ -72,7 +72,7 @@ async fn change(client: &GatewayClient, days: Option<u64>, is_confirmed: bool) -
 }
 
 fn describe(retention: &Retention) -> Vec<String> {
-    let days = |days: u64| if days == 1 { "1 day".to_owned() } else { format!("{days} days") };
+    let days = |days: u64| pluralize(days, "day");
     let origin = match (&retention.set_by, retention.configured_days.flatten().map(days)) {
         (OpenEnum::Known(RetentionOrigin::Default), _) => "the default".to_owned(),
         (OpenEnum::Known(RetentionOrigin::Configuration), _) => "set in the configuration".to_owned(),
@@ -102,8 +102,7 @@ fn describe(retention: &Retention) -> Vec<String> {
 /// Rounds as the console does.
 fn describe_forecast(days: u64) -> String {
     match days / 365 {
-        0 if days == 1 => "about 1 day".to_owned(),
-        0 | 1 => format!("about {days} days"),
+        0 | 1 => format!("about {}", pluralize(days, "day")),
         years @ 2..=20 => format!("about {years} years"),
         _ => "more than 20 years".to_owned(),
     }

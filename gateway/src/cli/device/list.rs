@@ -19,7 +19,7 @@ use super::values::{
     PAGE_SIZE, contradicting_status, fetch_with_values, named_values, value_with_unit, warn_of_missing_values,
 };
 use crate::cli::client::{Error, GatewayClient};
-use crate::cli::terminal::{cell, eprint, optional_cell, print_result, table, text};
+use crate::cli::terminal::{cell, eprint, list_cell, optional_cell, print_result, table, text};
 
 /// Limit for concurrent lookups of external ids.
 const MAX_CONCURRENT_REQUESTS: usize = 8;
@@ -150,9 +150,8 @@ fn value_table(devices: &[Device], max_value_chars: usize) -> Vec<String> {
     const HEADERS: &[&str] = &["DEVICE", "NAME", "LAST SEEN", "VALUES"];
     let row = |device: &Device| {
         let values = named_values(device.values.as_ref(), &device.ambiguous_values);
-        let values: Vec<_> = values.iter().map(|(name, latest)| value_entry(device, name, latest)).collect();
-        let values =
-            if values.is_empty() { "-".to_owned() } else { shorten(&values.join(", "), max_value_chars).into_owned() };
+        let values = list_cell(values.iter().map(|(name, latest)| value_entry(device, name, latest)), ", ");
+        let values = shorten(&values, max_value_chars).into_owned();
         vec![device.id.clone(), optional_cell(device.name.as_ref()), optional_cell(device.last_seen.as_ref()), values]
     };
     table_with_areas(HEADERS, 2, devices.iter().map(|device| (row(device), device.area.as_ref())).collect())
@@ -180,7 +179,7 @@ fn device_table(devices: &[Value], details: &HashMap<String, Device>) -> Vec<Str
     const HEADERS: &[&str] = &["ID", "SERIAL", "NAME", "TYPE", "AVAILABILITY", "LAST MESSAGE"];
     let row = |device: &Value| {
         let ids = device["externalIds"].as_array().into_iter().flatten();
-        let serials: Vec<_> = ids.filter(|id| id["type"] == SERIAL_TYPE).map(|id| text(&id["externalId"])).collect();
+        let serials = ids.filter(|id| id["type"] == SERIAL_TYPE).map(|id| text(&id["externalId"]));
         let details = details.get(text(&device["id"]));
         // Only devices with a required interval have this fragment.
         let availability = &device["c8y_Availability"];
@@ -189,7 +188,7 @@ fn device_table(devices: &[Value], details: &HashMap<String, Device>) -> Vec<Str
         let last_seen = details.and_then(|details| details.last_seen.as_deref());
         let cells = vec![
             cell(&device["id"]),
-            if serials.is_empty() { "-".to_owned() } else { serials.join(",") },
+            list_cell(serials, ","),
             cell(&device["name"]),
             cell(&device["type"]),
             optional_cell(availability["status"].as_str().or(reported_status)),

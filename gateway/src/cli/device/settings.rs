@@ -8,7 +8,7 @@ use tidegate_server::http::request::encode_path_segment;
 
 use super::manage::TargetArgs;
 use crate::cli::client::{GatewayClient, decode, if_found};
-use crate::cli::terminal::{cell, eprint, print, print_pages, print_response, table};
+use crate::cli::terminal::{cell, eprint, list_cell, print, print_pages, print_response, table};
 
 const DEVICE_FIELDS: [&str; 3] = ["name", "area", "hidden"];
 const VALUE_FIELDS: [&str; 10] =
@@ -187,13 +187,12 @@ fn values_of(stored: &StoredDeviceSettings) -> impl Iterator<Item = (&String, &V
 
 fn settings_table(all: &[StoredDeviceSettings]) -> Vec<String> {
     let row = |stored: &StoredDeviceSettings| {
-        let values: Vec<_> = values_of(stored).map(|(name, _)| name.as_str()).collect();
         vec![
             stored.device.clone(),
             if stored.object_id.is_some() { "yes" } else { "not yet" }.to_owned(),
             field_cell(stored, "name"),
             field_cell(stored, "area"),
-            if values.is_empty() { "-".to_owned() } else { values.join(", ") },
+            list_cell(values_of(stored).map(|(name, _)| name), ", "),
             field_cell(stored, "hidden"),
         ]
     };

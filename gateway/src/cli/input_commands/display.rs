@@ -10,6 +10,7 @@ use tidegate_base::json::{JsonFields, JsonLimits};
 use tidegate_input::{InputSpec, sources};
 
 use super::input_json::InputJson;
+use crate::cli::plugin::arguments::versioned_name;
 use crate::cli::terminal::payload_display::{escape_lines, payload_line};
 use crate::cli::terminal::{cell, optional_cell, table};
 
@@ -26,7 +27,7 @@ fn input_row(InputResponse { name, decoder, driver, status, definition, .. }: &I
     };
     let dropped = status.dropped.fault + status.dropped.quota + status.dropped.discarded;
     let dropped = dropped + status.dropped.disabled.unwrap_or_default() + status.dropped.decoder.unwrap_or_default();
-    let plugin = driver.as_ref().or(decoder.as_ref()).map(|used| name_with_version(&used.plugin, used.version));
+    let plugin = driver.as_ref().or(decoder.as_ref()).map(|used| versioned_name(&used.plugin, used.version));
     vec![
         name.clone(),
         source,
@@ -51,10 +52,6 @@ fn state(definition: &Value, status: &InputStatus) -> &'static str {
         _ if !status.problems.is_empty() => "problems",
         _ => "running",
     }
-}
-
-fn name_with_version(plugin: &str, version: Option<u32>) -> String {
-    version.map_or_else(|| plugin.to_owned(), |version| format!("{plugin} {version}"))
 }
 
 pub(super) fn entity_table(entities: &[EntityJson<'_>]) -> Vec<String> {
@@ -86,7 +83,7 @@ fn definition_lines(input: &InputJson) -> anyhow::Result<Vec<String>> {
     for name in names_in_order(&serde_json::to_string(&spec)?)? {
         if name == "decoder" {
             lines.extend(source_lines(fields)?);
-            let plugin = name_with_version(&decoder.plugin, decoder.version);
+            let plugin = versioned_name(&decoder.plugin, decoder.version);
             lines.push(format!("{}: {plugin}", sources::plugin_world(fields).name()));
             lines.push(format!("settings: {}", decoder.settings.as_str()));
         } else {

@@ -13,7 +13,7 @@ use tidegate_rules::spec::{Branch, SafeState};
 use tidegate_site_file::toml_writer::format_site_file;
 
 use crate::cli::client::decode;
-use crate::cli::terminal::{cell, eprint, optional_cell, table};
+use crate::cli::terminal::{cell, eprint, list_cell, optional_cell, table};
 
 /// Shows times in the site's time zone, in which schedules are written.
 pub(super) struct LocalTimes(TimeZone);
@@ -107,7 +107,7 @@ fn instance_table(instances: &[InstanceStatus], times: &LocalTimes) -> Vec<Strin
             times.format_optional(instance.since.as_deref()),
             describe_values(&instance.values),
             times.format_timer(instance.next_timer.as_ref()),
-            join(instance.missing.iter().map(describe_missing), ", "),
+            list_cell(instance.missing.iter().map(describe_missing), ", "),
         ]
     };
     let mut lines =
@@ -123,14 +123,14 @@ pub(super) fn firing_table(firings: &[FiringRecord], times: &LocalTimes) -> Vec<
             times.format(&firing.time),
             firing.user.as_ref().map_or_else(|| firing.cause.clone(), |user| format!("run by {user}")),
             device + &describe_values(&firing.values),
-            join(firing.actions.iter().map(describe_action), "; "),
+            list_cell(firing.actions.iter().map(describe_action), "; "),
         ]
     };
     table(&["FIRED", "CAUSE", "VALUES", "ACTIONS"], 4, firings.iter().map(row))
 }
 
 fn describe_values(values: &BTreeMap<String, impl Serialize>) -> String {
-    join(values.iter().map(|(alias, value)| format!("{alias}={}", cell(&json!(value)))), " ")
+    list_cell(values.iter().map(|(alias, value)| format!("{alias}={}", cell(&json!(value)))), " ")
 }
 
 /// For example, `set fan/POWER true (failed: no client subscribes)`.
@@ -142,8 +142,4 @@ pub(super) fn describe_action(action: &ActionRecord) -> String {
         words.push(format!("({result}{reason})"));
     }
     words.join(" ")
-}
-
-fn join(parts: impl Iterator<Item = String>, separator: &str) -> String {
-    parts.reduce(|joined, part| joined + separator + &part).unwrap_or_else(|| "-".to_owned())
 }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use hyper::Method;
 use serde_json::Value;
+use tidegate_base::text::pluralize;
 use tidegate_engine::audit::FieldChange;
 use tidegate_feature::site_file::ItemKind;
 use tidegate_feature::site_file::field_errors::{DocumentErrors, FieldError};
@@ -102,12 +103,9 @@ fn result_lines(report: &SiteFileReport, dry_run: bool, prune: bool) -> Vec<Stri
         lines.push(line);
         lines.extend(change.values.iter().filter_map(value_line));
     }
-    let mut summary = match report.changes.len() {
-        0 => "no changes".to_owned(),
-        1 => "1 change".to_owned(),
-        count => format!("{count} changes"),
-    };
-    summary.push_str(&format!(", {} unchanged", report.unchanged));
+    let changes =
+        if report.changes.is_empty() { "no changes".to_owned() } else { pluralize(report.changes.len(), "change") };
+    let summary = format!("{changes}, {} unchanged", report.unchanged);
     let kept: Vec<_> = report.not_in_file.iter().map(|item| describe_item(item.kind, &item.name)).collect();
     if !kept.is_empty() {
         let reason =

@@ -13,7 +13,7 @@ use super::client::{ClientArgs, GatewayClient, decode, if_found};
 use super::output_commands::held::HeldCommand;
 use super::plugin::arguments::{subscription_path, versioned_name};
 use super::plugin::rollout;
-use super::terminal::{cell, labelled_lines, plugin_name, print, print_result, table, text};
+use super::terminal::{cell, labelled_lines, list_cell, plugin_name, print, print_result, table, text};
 
 const COLUMNS: [&str; 9] = ["ID", "QUEUE", "PERSISTENCE", "CONTEXT", "SOURCE", "APIS", "TYPES", "PLUGINS", "CANARY"];
 
@@ -139,8 +139,6 @@ fn subscription_table(subscriptions: &[Value]) -> anyhow::Result<Vec<String>> {
 
 fn cells(entry: &Value) -> anyhow::Result<Vec<String>> {
     let persistence = if entry["nonPersistent"] == true { "non-persistent" } else { "persistent" };
-    let plugins = all_plugin_names(entry);
-    let plugins = if plugins.is_empty() { "-".to_owned() } else { plugins.join(", ") };
     let filter = &entry["subscriptionFilter"];
     let mut apis: Vec<_> = filter["apis"].as_array().into_iter().flatten().map(text).collect();
     if apis.is_empty() {
@@ -160,7 +158,7 @@ fn cells(entry: &Value) -> anyhow::Result<Vec<String>> {
         cell(source),
         apis.join(","),
         cell(&filter["typeFilter"]),
-        plugins,
+        list_cell(all_plugin_names(entry), ", "),
         canary_cell(&canary.unwrap_or_default()),
     ])
 }

@@ -83,6 +83,12 @@ pub(crate) fn optional_cell(value: Option<impl std::fmt::Display>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
+/// Like [`optional_cell`], for a list that may be empty.
+pub(crate) fn list_cell(parts: impl IntoIterator<Item = impl std::fmt::Display>, separator: &str) -> String {
+    let parts: Vec<String> = parts.into_iter().map(|part| part.to_string()).collect();
+    if parts.is_empty() { "-".to_owned() } else { parts.join(separator) }
+}
+
 /// Formats a table. The first `left_aligned` columns are aligned left and the rest right. Control characters are
 /// replaced, so that user-supplied names cannot inject terminal escapes.
 pub(crate) fn table(headers: &[&str], left_aligned: usize, rows: impl Iterator<Item = Vec<String>>) -> Vec<String> {
