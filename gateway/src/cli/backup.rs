@@ -16,6 +16,7 @@ use tidegate_base::process::temp_paths::RemoveOnSignal;
 use tidegate_site_file::source::find_references;
 use tidegate_store::{BackupScope, FILE_NAME, Installation};
 
+use super::client::has_status;
 use super::interruption::clean_up_on_signal;
 use super::terminal::{ByteProgress, eprint, print};
 use super::users_and_tenants::{ResolvedTarget, TargetArgs, lock_database};
@@ -90,9 +91,8 @@ async fn write(args: BackupArgs, temp_dir: &Path, output: &mut impl Write) -> an
                 BACKUP_PATH.to_owned()
             };
             let downloaded = client.download(Method::POST, &path, Bytes::new(), &mut output).await;
-            let status =
-                downloaded.as_ref().err().and_then(|error| error.downcast_ref::<super::client::Error>()?.status());
-            ensure!(!args.complete || status != Some(StatusCode::NOT_FOUND), "the gateway is too old for --complete");
+            let is_unknown = downloaded.as_ref().is_err_and(|error| has_status(error, StatusCode::NOT_FOUND));
+            ensure!(!(args.complete && is_unknown), "the gateway is too old for --complete");
             downloaded?;
             return Ok(output.flush()?);
         }

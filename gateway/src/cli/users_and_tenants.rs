@@ -226,13 +226,14 @@ enum TenantCommand {
 /// # Errors
 /// Fails if the change is refused, or if the gateway or the data directory is not accessible.
 pub(crate) async fn run_user(args: UserArgs) -> anyhow::Result<()> {
-    match args.target.open().await? {
-        OpenTarget::Gateway(client, caller_tenant) => {
+    match args.target.resolve()? {
+        ResolvedTarget::Gateway(client, caller_tenant) => {
             let tenant = args.tenant.unwrap_or(caller_tenant);
             let path = format!("/user/{}/users", encode_path_segment(&tenant));
             run_user_via_rest(&client, &path, &args.command).await
         }
-        OpenTarget::Directory(directory) => {
+        ResolvedTarget::Directory(data) => {
+            let directory = OfflineStore::open(&data, args.target.config.as_deref()).await?;
             let tenant = Tenant::from(args.tenant.as_deref().unwrap_or(DEFAULT_TENANT));
             let change = directory.audited(&tenant, prepare_user_change(&directory, &tenant, &args.command)).await;
             directory.commit_and_close(change).await
@@ -245,9 +246,10 @@ pub(crate) async fn run_user(args: UserArgs) -> anyhow::Result<()> {
 /// # Errors
 /// The same as for [`run_user`].
 pub(crate) async fn run_tenant(args: TenantArgs) -> anyhow::Result<()> {
-    match args.target.open().await? {
-        OpenTarget::Gateway(client, _) => run_tenant_via_rest(&client, &args.command).await,
-        OpenTarget::Directory(directory) => {
+    match args.target.resolve()? {
+        ResolvedTarget::Gateway(client, _) => run_tenant_via_rest(&client, &args.command).await,
+        ResolvedTarget::Directory(data) => {
+            let directory = OfflineStore::open(&data, args.target.config.as_deref()).await?;
             let preparing = prepare_tenant_change(&directory, &args.command);
             let change = directory.audited(&DEFAULT_TENANT.into(), preparing).await;
             directory.commit_and_close(change).await
@@ -446,12 +448,6 @@ pub(crate) enum ResolvedTarget {
     Directory(PathBuf),
 }
 
-enum OpenTarget {
-    /// A running gateway, and the caller's tenant.
-    Gateway(Box<GatewayClient>, String),
-    Directory(Box<OfflineStore>),
-}
-
 impl TargetArgs {
     pub(crate) fn resolve(&self) -> anyhow::Result<ResolvedTarget> {
         let Some(url) = self.url.as_ref().filter(|_| self.data.is_none()) else {
@@ -459,15 +455,6 @@ impl TargetArgs {
         };
         let gateway = ClientArgs { url: url.clone(), user: self.user.clone(), ca: self.ca.clone() };
         Ok(ResolvedTarget::Gateway(Box::new(gateway.client()?), gateway.tenant().to_owned()))
-    }
-
-    async fn open(&self) -> anyhow::Result<OpenTarget> {
-        Ok(match self.resolve()? {
-            ResolvedTarget::Gateway(client, tenant) => OpenTarget::Gateway(client, tenant),
-            ResolvedTarget::Directory(data) => {
-                OpenTarget::Directory(Box::new(OfflineStore::open(&data, self.config.as_deref()).await?))
-            }
-        })
     }
 }
 
@@ -485,12 +472,12 @@ impl OfflineStore {
         let lock = lock_database(data_dir, "the gateway is running, use --url, or stop the gateway first").await?;
         let store = Store::open(data_dir, &config.store).await.context("cannot open the database")?;
         if store.was_upgraded {
-            super::terminal::eprint(
+            eprint(
                 "tidegate: upgraded the database. To go back, restore an older backup, such as before-upgrade-*.db.",
             );
         }
         if let Some(loss) = &store.data_loss {
-            super::terminal::eprint(&format!("tidegate: {loss}"));
+            eprint(&format!("tidegate: {loss}"));
         }
         Ok(Self { store, config, data_dir: data_dir.to_owned(), _lock: lock })
     }

@@ -140,7 +140,7 @@ impl MqttClient {
     }
 }
 
-async fn with_timeout<T>(future: impl Future<Output = T>) -> Result<T, ConnectError> {
+pub(crate) async fn with_timeout<T>(future: impl Future<Output = T>) -> Result<T, ConnectError> {
     timeout(REQUEST_TIMEOUT, future)
         .await
         .map_err(|_| ConnectError::Transient("timed out waiting for the gateway".to_owned()))

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use clap::Args;
 use form_urlencoded::Serializer;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use hyper::{Method, StatusCode};
+use hyper::Method;
 use serde_json::{Value, json};
 use tidegate_api::devices::{Device, LatestValue};
 use tidegate_base::text::shorten;
@@ -18,7 +18,7 @@ use super::lookup::{fetch_by_area, fetch_by_ids};
 use super::values::{
     PAGE_SIZE, contradicting_status, fetch_with_values, named_values, value_with_unit, warn_of_missing_values,
 };
-use crate::cli::client::{Error, GatewayClient};
+use crate::cli::client::{GatewayClient, if_found};
 use crate::cli::terminal::{cell, eprint, list_cell, optional_cell, print_result, table, text};
 
 /// Limit for concurrent lookups of external ids.
@@ -136,12 +136,11 @@ async fn fetch_objects(client: &GatewayClient, filters: &[(&str, &str)], count: 
     }
 }
 
-async fn with_external_ids(client: &GatewayClient, mut device: Value) -> Result<Value, Error> {
-    match client.get(&format!("/identity/globalIds/{}/externalIds", text(&device["id"]))).await {
-        Ok(mut response) => device["externalIds"] = response["externalIds"].take(),
-        // The device was deleted after it was listed.
-        Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {}
-        Err(error) => return Err(error),
+async fn with_external_ids(client: &GatewayClient, mut device: Value) -> anyhow::Result<Value> {
+    let path = format!("/identity/globalIds/{}/externalIds", text(&device["id"]));
+    // The device may have been deleted after it was listed.
+    if let Some(mut response) = if_found(client.get(&path).await)? {
+        device["externalIds"] = response["externalIds"].take();
     }
     Ok(device)
 }

@@ -7,7 +7,7 @@ use hyper::StatusCode;
 use tidegate_api::devices::{DEVICES_PATH, Device};
 use tidegate_core::fields::{parse_id, parse_id_address};
 
-use super::values::{PAGE_SIZE, device_path};
+use super::values::{PAGE_SIZE, device_path, fetch_device};
 use crate::cli::client::{GatewayClient, decode, has_status};
 
 /// Expands `42` to `id:42`, unless a device has the external id `42`.
@@ -28,7 +28,7 @@ pub(in crate::cli) async fn fetch_object_id(client: &GatewayClient, address: &st
     if let Some(number) = parse_id_address(address) {
         return Ok(number.to_string());
     }
-    let device: Device = decode(&client.get_unlimited(&device_path(address)).await?)?;
+    let (device, _) = fetch_device(client, address).await?;
     Ok(device.object_id)
 }
 

@@ -28,7 +28,7 @@ use self::send::SendArgs;
 use self::settings::{SettingsArgs, UpdateArgs};
 use self::value_deletion::{DeleteReadingsArgs, DeleteValueArgs};
 use self::watch::WatchArgs;
-use super::client::{ClientArgs, Error, GatewayClient};
+use super::client::{ClientArgs, GatewayClient, if_found};
 
 /// `tidegate device`
 #[derive(Args, Debug)]
@@ -118,14 +118,11 @@ fn parse_serial(text: &str) -> Result<String, &'static str> {
 }
 
 /// Looks up the id of the managed object with this serial.
-async fn find_by_serial(client: &GatewayClient, serial: &str) -> Result<Option<String>, Error> {
+async fn find_by_serial(client: &GatewayClient, serial: &str) -> anyhow::Result<Option<String>> {
     let mut path = Vec::new();
     ExternalId { kind: SERIAL_TYPE.into(), value: serial.into() }.push_path(&mut path);
-    match client.get(&String::from_utf8_lossy(&path)).await {
-        Ok(response) => Ok(response["managedObject"]["id"].as_str().map(str::to_owned)),
-        Err(error) if error.status() == Some(hyper::StatusCode::NOT_FOUND) => Ok(None),
-        Err(error) => Err(error),
-    }
+    let response = if_found(client.get(&String::from_utf8_lossy(&path)).await)?;
+    Ok(response.and_then(|response| response["managedObject"]["id"].as_str().map(str::to_owned)))
 }
 
 /// Returns a string field that the gateway always sends.

@@ -12,7 +12,7 @@ use tidegate_server::http::request::encode_path_segment;
 use tokio::time::sleep;
 
 use super::{find_by_serial, parse_serial, required_field};
-use crate::cli::client::{Error, GatewayClient, if_found};
+use crate::cli::client::{GatewayClient, if_found};
 use crate::cli::terminal::{eprint, print};
 
 const REQUESTS_PATH: &str = "/devicecontrol/newDeviceRequests";
@@ -124,7 +124,7 @@ async fn wait_and_accept(client: &GatewayClient, serial: &str, path: &str, token
 
 /// Makes `user` the owner of the device's managed object. If another user owned it, the device's data would be refused.
 /// Returns the id of the managed object, if there is one.
-async fn set_owner(client: &GatewayClient, serial: &str, user: &str) -> Result<Option<String>, Error> {
+async fn set_owner(client: &GatewayClient, serial: &str, user: &str) -> anyhow::Result<Option<String>> {
     let Some(id) = find_by_serial(client, serial).await? else { return Ok(None) };
     let path = format!("/inventory/managedObjects/{id}");
     let owner = client.get(&path).await?["owner"].clone();

@@ -8,12 +8,12 @@ use rumqttc_v4::Publish;
 use tidegate_base::net::backoff::ExponentialBackoff;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader, stdin};
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::{find_by_serial, parse_serial};
-use crate::cli::client::mqtt::{MqttClient, MqttEvent};
+use crate::cli::client::GatewayClient;
+use crate::cli::client::mqtt::{MqttClient, MqttEvent, with_timeout};
 use crate::cli::client::retry::{ConnectError, RECONNECT_BACKOFF, next_delay};
-use crate::cli::client::{GatewayClient, REQUEST_TIMEOUT};
 use crate::cli::terminal::{eprint, print};
 
 /// The SmartREST topics for rows, responses and errors.
@@ -128,13 +128,12 @@ impl<'a> DeviceClient<'a> {
             self.mqtt.publish(UPSTREAM_TOPIC, row.text.clone())?;
         }
         while !rows.is_empty() {
-            match timeout(REQUEST_TIMEOUT, self.mqtt.next()).await {
-                Ok(Ok(MqttEvent::Acknowledgement)) => drop(rows.pop_front()),
-                Ok(Ok(MqttEvent::Message(message))) => {
+            let event = with_timeout(self.mqtt.next()).await??;
+            match event {
+                MqttEvent::Acknowledgement => drop(rows.pop_front()),
+                MqttEvent::Message(message) => {
                     self.print_response(&message, &prefix).map_err(ConnectError::Fatal)?;
                 }
-                Ok(Err(failure)) => return Err(failure),
-                Err(_) => return Err(ConnectError::Transient("timed out waiting for the gateway".to_owned())),
             }
         }
         // Operations that a row requested can arrive after its PUBACK. Subscribing again is a barrier: they arrive
