@@ -2,10 +2,8 @@
 //!
 //! The demo can therefore kill the gateway, and sees only what any client would see.
 
-use std::fs::{self, DirBuilder, File};
-use std::hash::{BuildHasher, RandomState};
-use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -15,6 +13,7 @@ use anyhow::{Context as _, anyhow, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
+use tempfile::TempDir;
 use tidegate_base::process::current_process::{environment, executable_path};
 use tidegate_server::access::generate_password;
 use tokio::time::sleep;
@@ -41,7 +40,7 @@ fn installed_plugins() -> Option<PathBuf> {
 /// A gateway on a free loopback port. Dropping it kills the process and removes the directory.
 pub(super) struct GatewayProcess {
     process: Option<Child>,
-    directory: PrivateTempDir,
+    directory: TempDir,
     password: String,
     /// Environment variables that configure the gateway.
     settings: &'static [(&'static str, &'static str)],
@@ -51,7 +50,9 @@ pub(super) struct GatewayProcess {
 
 impl GatewayProcess {
     pub(super) fn new(settings: &'static [(&'static str, &'static str)]) -> anyhow::Result<Self> {
-        let directory = PrivateTempDir::new()?;
+        let private = Permissions::from_mode(0o700);
+        let directory = tempfile::Builder::new().prefix("tidegate-demo-").permissions(private).tempdir();
+        let directory = directory.context("cannot create the demo's directory")?;
         Ok(Self { process: None, directory, password: generate_password(), settings, addresses: Value::Null })
     }
 
@@ -65,12 +66,12 @@ impl GatewayProcess {
     }
 
     pub(super) fn directory(&self) -> &Path {
-        &self.directory.0
+        self.directory.path()
     }
 
     /// Starts the process and waits until it is ready. Returns a new client, because the port changes with each start.
     pub(super) async fn start(&mut self) -> anyhow::Result<GatewayClient> {
-        let path = |name| self.directory.0.join(name);
+        let path = |name| self.directory.path().join(name);
         let (ready_file, log_file) = (path("ready.json"), path("log"));
         let _ = fs::remove_file(&ready_file);
         let mut command = Command::new(executable_path().context("cannot find the tidegate binary")?);
@@ -123,7 +124,7 @@ impl GatewayProcess {
     pub(super) async fn wait_for_exit(&mut self) -> anyhow::Error {
         loop {
             if let Some(Ok(Some(status))) = self.process.as_mut().map(Child::try_wait) {
-                return anyhow!("the gateway exited with {status}:\n{}", log_tail(&self.directory.0.join("log")));
+                return anyhow!("the gateway exited with {status}:\n{}", log_tail(&self.directory.path().join("log")));
             }
             sleep(EXIT_POLL_INTERVAL).await;
         }
@@ -142,28 +143,6 @@ impl GatewayProcess {
 impl Drop for GatewayProcess {
     fn drop(&mut self) {
         self.kill();
-    }
-}
-
-/// A temporary directory with mode 0700, deleted on drop.
-struct PrivateTempDir(PathBuf);
-
-impl PrivateTempDir {
-    fn new() -> anyhow::Result<Self> {
-        let name = format!("tidegate-demo-{:016x}", RandomState::new().hash_one(std::process::id()));
-        let path = std::env::temp_dir().join(name);
-        DirBuilder::new().mode(0o700).create(&path).with_context(|| format!("cannot create {}", path.display()))?;
-        Ok(Self(path))
-    }
-}
-
-impl Drop for PrivateTempDir {
-    fn drop(&mut self) {
-        if let Err(error) = fs::remove_dir_all(&self.0)
-            && error.kind() != io::ErrorKind::NotFound
-        {
-            tracing::warn!(%error, "cannot remove {}", self.0.display());
-        }
     }
 }
 

@@ -59,11 +59,11 @@ pub(crate) async fn run(args: DemoArgs) -> anyhow::Result<()> {
     let Some(client) = unless_stopped(&stop, gateway.start()).await else { return Ok(()) };
     let client = client?;
     let rate = f64::from(DEVICE_COUNT) / SEND_INTERVAL.as_secs_f64();
-    print_line(&format!(
+    print_text(&format!(
         "{DEVICE_COUNT} devices send {rate} messages a second for {} s, one of them over MQTT.",
         args.seconds
     ))?;
-    print_line(&format!("The gateway's data is in {}.", gateway.directory().display()))?;
+    print_text(&format!("The gateway's data is in {}.", gateway.directory().display()))?;
     let Some(devices) = unless_stopped(&stop, create_devices_and_subscriptions(&client)).await else { return Ok(()) };
     let devices = devices?;
     let (current_gateway, receiver) = watch::channel((client, 0));
@@ -92,7 +92,7 @@ pub(crate) async fn run(args: DemoArgs) -> anyhow::Result<()> {
     let mut violations = tally.violations();
     violations.extend(stats.differences(&tally, generation));
     if violations.is_empty() {
-        print_line(
+        print_text(
             "Nothing was lost, and each device's messages came in order.\nThe gateway's metrics and lists agree.",
         )?;
         return Ok(());
@@ -215,7 +215,7 @@ impl SendPhase {
             outcome = crash_and_restart => outcome,
             result = progress => result,
             exit = tasks.wait_for_early_exit() => exit,
-            () = self.stop.cancelled() => print_line("Stopped early."),
+            () = self.stop.cancelled() => print_text("Stopped early."),
         }
     }
 
@@ -234,7 +234,7 @@ impl SendPhase {
     }
 
     fn print_timestamped(&self, message: &str) -> anyhow::Result<()> {
-        print_line(&format!("{:3} s  {message}", self.started.elapsed().as_secs()))
+        print_text(&format!("{:3} s  {message}", self.started.elapsed().as_secs()))
     }
 }
 
@@ -250,7 +250,7 @@ async fn drain(traffic: &DemoTraffic) -> anyhow::Result<()> {
         if pending < last_pending {
             (last_pending, deadline) = (pending, Instant::now() + DRAIN_TIMEOUT);
         } else if Instant::now() > deadline {
-            return print_line(&format!("{last_pending} messages did not arrive."));
+            return print_text(&format!("{last_pending} messages did not arrive."));
         }
         sleep(Duration::from_millis(50)).await;
     }
@@ -296,7 +296,7 @@ async fn count_listed(client: &GatewayClient, kind: MessageKind, device_count: u
 fn print_summary(tally: &Tally, elapsed: Duration) -> anyhow::Result<()> {
     #[allow(clippy::cast_precision_loss, reason = "only displayed")]
     let rate = tally.total_accepted() as f64 / elapsed.as_secs_f64();
-    print_line(&format!(
+    print_text(&format!(
         "\nThe devices sent {} messages, {rate:.0} a second. {} were accepted.\n{} requests got no response while the \
          gateway was down, and were retried.\n",
         tally.total_sent(),
@@ -305,7 +305,7 @@ fn print_summary(tally: &Tally, elapsed: Duration) -> anyhow::Result<()> {
     ))?;
     let print_row = |name: &str, cells: [String; DemoTopic::ALL.len()], note: &str| {
         let [temperatures, watch, levels] = cells;
-        print_line(format!("{name:12}{temperatures:>14}{watch:>14}{levels:>10}  {note}").trim_end())
+        print_text(format!("{name:12}{temperatures:>14}{watch:>14}{levels:>10}  {note}").trim_end())
     };
     let print_counts = |name: &str, value_of: &dyn Fn(DemoTopic, &TopicCounts) -> u64, note: &str| {
         print_row(name, DemoTopic::ALL.map(|topic| value_of(topic, tally.topic_counts(topic)).to_string()), note)
@@ -329,10 +329,5 @@ fn print_summary(tally: &Tally, elapsed: Duration) -> anyhow::Result<()> {
     print_counts("disordered", &|_, counts| counts.out_of_order, "")?;
     print_latency("p50", 50, "from sending to arrival")?;
     print_latency("p99", 99, "")?;
-    print_line("")
-}
-
-/// Prints a line. The error from a closed standard output ends the demo.
-fn print_line(line: &str) -> anyhow::Result<()> {
-    print_text(line)
+    print_text("")
 }

@@ -23,10 +23,10 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::pump::Pump;
 use super::gateway_process::{ADMIN_USER, GatewayProcess};
-use super::print_line;
 use crate::cli::client::GatewayClient;
 use crate::cli::client::consumer::{ConsumerSpec, stop_token};
 use crate::cli::client::retry::ConnectError;
+use crate::cli::terminal::print_text;
 
 /// Interval between two readings of one device.
 const SEND_INTERVAL: Duration = Duration::from_secs(3);
@@ -61,12 +61,12 @@ pub(super) async fn run() -> anyhow::Result<()> {
         () = stop.cancelled() => {}
     }
     drop(gateway);
-    print_line("Stopped. The demo's data was deleted.")
+    print_text("Stopped. The demo's data was deleted.")
 }
 
 /// Returns only with an error.
 async fn simulate(gateway: &mut GatewayProcess) -> anyhow::Result<()> {
-    print_line("Starting a gateway with simulated devices and an hour of history.")?;
+    print_text("Starting a gateway with simulated devices and an hour of history.")?;
     let clock = Clock::system();
     let mut pump = Pump::new(clock.now_ms());
     create_history(&gateway.start().await?, &pump, clock.now_ms()).await?;
@@ -145,8 +145,7 @@ async fn create_outputs(client: &GatewayClient, endpoint_url: &str) -> anyhow::R
             "pager": {"subscription": "alerts", "uri": format!("{endpoint_url}/pager"), "format": "raw"},
         },
     });
-    apply_site(client, &site).await?;
-    Ok(())
+    apply_site(client, &site).await
 }
 
 async fn arrange_first_page(client: &GatewayClient) -> anyhow::Result<()> {
@@ -170,7 +169,7 @@ async fn arrange_first_page(client: &GatewayClient) -> anyhow::Result<()> {
 fn print_instructions(gateway: &GatewayProcess) -> anyhow::Result<()> {
     let (http, mqtt) = (gateway.address("http")?, gateway.address("mqtt")?);
     let (password, directory) = (gateway.password(), gateway.directory().display());
-    print_line(&format!(
+    print_text(&format!(
         "
   Console   http://{http}/console/
   User      {ADMIN_USER}
