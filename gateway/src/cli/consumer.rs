@@ -1,7 +1,6 @@
 //! `tidegate consumer`: inspect and unsubscribe the consumers of queues, and manage their dead letters.
 
 use anyhow::{Context as _, ensure};
-use bytes::Bytes;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use hyper::Method;
@@ -15,7 +14,7 @@ use super::client::{GatewayClient, decode, decode_all};
 use super::dead_letters::{DeadLetterCommand, dead_letter_lines};
 use super::queue::{QueueScope, duration_cell};
 use super::replay::ReplayOptions;
-use super::terminal::{cell, labelled_lines, optional_cell, print, print_pages, print_response, table};
+use super::terminal::{cell, labelled_lines, list_cell, optional_cell, print, print_pages, print_response, table};
 
 const COLUMNS: [&str; 11] = [
     "QUEUE",
@@ -128,7 +127,7 @@ async fn skip(
 ) -> anyhow::Result<()> {
     let query = message_id.map(|id| format!("?messageId={id}")).unwrap_or_default();
     let path = format!("{}/skip{query}", consumer_path(client, args, consumer).await?);
-    let skipped: Value = client.send_unlimited(Method::POST, &path, Bytes::new()).await?;
+    let skipped: Value = client.call(Method::POST, &path).await?;
     print_response(args.scope.json, &skipped, dead_letter_lines)
 }
 
@@ -246,5 +245,5 @@ fn state_cell(consumer: &TopicConsumer) -> String {
     if let Some(count) = consumer.dead_letters {
         states.push(pluralize(count, "dead letter"));
     }
-    if states.is_empty() { "-".to_owned() } else { states.join(",") }
+    list_cell(states, ",")
 }

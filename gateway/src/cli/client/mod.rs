@@ -42,6 +42,7 @@ use self::retry::ConnectError;
 use super::terminal::escape_line;
 
 pub(crate) mod consumer;
+pub(crate) mod lines;
 pub(crate) mod mqtt;
 pub(crate) mod retry;
 mod server_check;
@@ -332,8 +333,8 @@ impl GatewayClient {
         read_json(response.await.map_err(|_| timeout())??).await
     }
 
-    /// Sends a request with an optional JSON `body`. The response has no time or size limit, so the gateway can compile
-    /// a plugin or wait for an endpoint first.
+    /// Sends a request with a JSON `body`. The response has no time or size limit, so the gateway can compile a
+    /// plugin or wait for an endpoint first.
     pub(crate) async fn send_unlimited<T: DeserializeOwned>(
         &self,
         method: Method,
@@ -341,6 +342,11 @@ impl GatewayClient {
         body: Bytes,
     ) -> anyhow::Result<T> {
         read_json(self.open_download(method, path, body).await?).await
+    }
+
+    /// Like [`GatewayClient::send_unlimited`], without a body.
+    pub(crate) async fn call<T: DeserializeOwned>(&self, method: Method, path: &str) -> anyhow::Result<T> {
+        self.send_unlimited(method, path, Bytes::new()).await
     }
 
     /// Fetches every page of a collection and concatenates the arrays in the field `name`.
@@ -575,11 +581,14 @@ fn parse_base_url(url: &str) -> Result<Uri, Error> {
 }
 
 /// Fails if the body stalls for [`REQUEST_TIMEOUT`].
+async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, Error> {
+    let frame = tokio::time::timeout(REQUEST_TIMEOUT, body.frame()).await.map_err(|_| timeout_error())?;
+    Ok(frame.transpose().map_err(transport_error)?.map(|frame| frame.into_data().unwrap_or_default()))
+}
+
 async fn copy_body(mut body: Incoming, out: &mut impl io::Write) -> anyhow::Result<()> {
-    while let Some(frame) = tokio::time::timeout(REQUEST_TIMEOUT, body.frame()).await.map_err(|_| timeout_error())? {
-        if let Ok(data) = frame.map_err(transport_error)?.into_data() {
-            out.write_all(&data)?;
-        }
+    while let Some(chunk) = next_chunk(&mut body).await? {
+        out.write_all(&chunk)?;
     }
     Ok(())
 }
