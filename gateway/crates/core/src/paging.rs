@@ -1,7 +1,6 @@
 //! Paging for all collections: the parameters of a list request and the envelope of its response.
 
 use hyper::StatusCode;
-use serde_json::Value;
 use tidegate_base::json;
 use tidegate_server::http::request::encode_path_segment;
 
@@ -167,7 +166,6 @@ impl PageEnvelope<'_> {
         json::write_string(&link, out);
     }
 }
-
 
 #[cfg(test)]
 mod tests {

@@ -3,25 +3,27 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
-use tidegate_core::subscriptions::subscription_changes::PreparedUpdate;
-use tidegate_engine::routing_table::SubscriptionRoute;
-use tidegate_engine::subscription_extension::{PluginRef, SubscriptionExtension};
-use tidegate_plugin::World;
 use serde_json::Value;
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
+use tidegate_core::subscriptions::subscription_changes::PreparedUpdate;
 use tidegate_engine::output::kinds::UsedItem;
+use tidegate_engine::routing_table::SubscriptionRoute;
+use tidegate_engine::subscription_extension::{PluginRef, SubscriptionExtension};
 use tidegate_feature::Gateway;
 use tidegate_feature::site_file::field_errors::{DocumentPath, Fields, into_fields};
 use tidegate_feature::site_file::{ItemKind, Section, SectionPlan, SectionShape, SiteFileItem, StoredItem};
+use tidegate_plugin::World;
 
-use super::report::ItemLabel;
-use super::table_step::add_kept_tables;
 use super::plan::Planner;
 use super::planned_plugin::PlannedPluginRef;
 use super::plugin_refs::{PluginCatalog, PluginLabels};
+use super::report::ItemLabel;
 use super::secrets::{SecretForm, SecretPath};
-use super::subscriptions::{PLUGIN_LISTS, PluginLists, add_plugin_lists, check_plugins, check_update, resolve_plugins, take_plugin_lists};
+use super::subscriptions::{
+    PLUGIN_LISTS, PluginLists, add_plugin_lists, check_plugins, check_update, resolve_plugins, take_plugin_lists,
+};
+use super::table_step::add_kept_tables;
 
 const METADATA: &str = "metadata";
 
@@ -75,7 +77,8 @@ async fn plan_item(
     }
     let (app, tenant) = (planner.app, planner.tenant);
     let desired_plugins = plugins.canonical();
-    let current_plugins = route.map(|route| render_plugins(route, |named| catalog.canonical(named))).unwrap_or_default();
+    let current_plugins =
+        route.map(|route| render_plugins(route, |named| catalog.canonical(named))).unwrap_or_default();
     let mut section_plan = SectionPlan {
         app,
         caller: planner.caller,
@@ -151,7 +154,8 @@ impl ItemPlugins {
     }
 
     fn canonical(&self) -> Fields {
-        let mut fields: Fields = self.metadata.iter().map(|planned| (METADATA.to_owned(), planned.canonical())).collect();
+        let mut fields: Fields =
+            self.metadata.iter().map(|planned| (METADATA.to_owned(), planned.canonical())).collect();
         add_plugin_lists(&mut fields, self.lists.each_ref().map(Vec::as_slice), PlannedPluginRef::canonical);
         fields
     }

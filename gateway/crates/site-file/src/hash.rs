@@ -5,13 +5,13 @@
 
 use std::fmt;
 
-use tidegate_feature::site_file::{ItemKind, Section, SectionShape};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tidegate_base::digest::sha256_hex;
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
 use tidegate_feature::Gateway;
+use tidegate_feature::site_file::{ItemKind, Section, SectionShape};
 use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_store::{Statement, StoreError};
 

@@ -22,12 +22,12 @@ use tidegate_feature::site_file::{ItemKind, SiteFileItem};
 use tidegate_server::http::request::json_limits;
 use tokio::time::{sleep, timeout};
 
-use super::report::ItemLabel;
 use super::feature_sections::{check_use, feature_item};
 use super::output_queues;
 use super::output_queues::PlannedQueue;
 use super::plan::{Planner, SiteFileChange};
 use super::plugin_refs::{PluginCatalog, PluginLabels};
+use super::report::ItemLabel;
 use super::secrets::{SecretForm, SecretPath};
 use super::table_step::add_kept_tables;
 

@@ -102,7 +102,9 @@ impl From<SiteFileChange> for ReportedChange {
 fn visible_fields(kind: ItemKind, fields: &Fields) -> View {
     let mut fields = fields.clone();
     // Any setting of a plugin may be a secret.
-    fields.retain(|name, _| !["plugin", "decoder", "driver", "filters", "transforms", "metadata"].contains(&name.as_str()));
+    fields.retain(|name, _| {
+        !["plugin", "decoder", "driver", "filters", "transforms", "metadata"].contains(&name.as_str())
+    });
     let fields = Value::Object(fields);
     match kind {
         ItemKind::Input | ItemKind::Output | ItemKind::Bridge | ItemKind::Feature(_) => {

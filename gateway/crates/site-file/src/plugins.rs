@@ -169,7 +169,9 @@ pub(super) async fn export(
     let is_included =
         |route: &&Arc<SubscriptionRoute>| matches!(form, PluginForm::Content) || !route.topic.is_subscription_owned();
     for route in app.routes.list(tenant).iter().filter(is_included) {
-        refs.extend(route.extension.filters.iter().chain(&route.extension.transforms).chain(&route.extension.metadata).cloned());
+        refs.extend(
+            route.extension.filters.iter().chain(&route.extension.transforms).chain(&route.extension.metadata).cloned(),
+        );
     }
     let rules = app.rules.list(tenant);
     refs.extend(rules.iter().filter_map(|(_, spec)| spec.plugin.clone()));

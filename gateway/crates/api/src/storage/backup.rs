@@ -5,7 +5,6 @@ use std::io;
 use std::io::{BufWriter, Read as _, Write};
 use std::sync::Arc;
 
-use tidegate_maintenance::backups::{Backups, copy_database, in_background};
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
@@ -23,6 +22,7 @@ use tidegate_core::gate::{Power, Right};
 use tidegate_core::parameters::{parse_flag, reject_unknown_parameters};
 use tidegate_engine::audit;
 use tidegate_feature::{Gateway, GatewayExtractor, GatewayRoute};
+use tidegate_maintenance::backups::{Backups, copy_database, in_background};
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::openapi::{Operation, Parameter};

@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tidegate_plugin::{UseItem, World};
 use futures_util::future::BoxFuture;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
@@ -17,6 +16,7 @@ use tidegate_engine::subscription_extension::{PluginPosition, PluginRef, Subscri
 use tidegate_engine::subscription_plugin_loader::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
 use tidegate_engine::tables::PreparedTables;
 use tidegate_engine::writer::WriteError;
+use tidegate_plugin::{UseItem, World};
 use tidegate_store::{Statement, Value};
 
 use super::queues;
@@ -228,7 +228,8 @@ impl PreparedUpdate {
         let route = Arc::new(route.continuing(&active).map_err(SubscriptionError::CanaryRunning)?);
         let Some(subscription) = subscription else {
             let owners = route.protocol.iter();
-            let statements = owners.map(|owner| owner.record_plugin_change(&active.extension, &route.extension)).collect();
+            let statements =
+                owners.map(|owner| owner.record_plugin_change(&active.extension, &route.extension)).collect();
             return Ok(RouteChange { route, statements, orphaned_state, update_selector: Box::new(|| ()) });
         };
         let statements = vec![update_statement(tenant, &subscription, &route.extension)];

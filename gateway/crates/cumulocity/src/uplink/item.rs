@@ -16,8 +16,6 @@ use super::mappings::{FieldHashes, Revision, stable_hash};
 
 /// The fragment that names the gateway and the message, so that repeats can be recognized.
 const MARKER: &str = "tidegate_Uplink";
-/// Bodies were limited when they entered the gateway.
-pub(super) const UNLIMITED: JsonLimits = JsonLimits { depth: usize::MAX, fields: usize::MAX, elements: usize::MAX };
 
 /// Whether a field has a meaning on only one side: an id, a link, or a value that each side computes for itself.
 fn is_side_specific(api: Api, name: &str) -> bool {
@@ -50,7 +48,7 @@ pub(super) struct Item<'a> {
 
 impl<'a> Item<'a> {
     pub(super) fn parse(api: Api, body: &'a [u8]) -> UplinkResult<Self> {
-        let fields = JsonFields::parse(body, &UNLIMITED)
+        let fields = JsonFields::parse(body, &JsonLimits::UNLIMITED)
             .map_err(|error| UplinkError::invalid_message(format!("the message is not a JSON object: {error}")))?;
         Ok(Self { api, fields })
     }

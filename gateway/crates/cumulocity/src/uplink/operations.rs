@@ -11,7 +11,7 @@ use hyper::Method;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use tidegate_base::json::InvalidInput;
+use tidegate_base::json::{InvalidInput, JsonLimits};
 use tidegate_base::locks::KeyedLocks;
 use tidegate_base::process::fault_points;
 use tidegate_base::time::timestamps;
@@ -35,7 +35,7 @@ use tokio::time::Instant;
 use super::agent::Agent;
 use super::cloud_client::{CloudClient, CloudId, UplinkError, UplinkResult, if_found};
 use super::devices::DeviceDirectory;
-use super::item::{Item, RequestBody, UNLIMITED};
+use super::item::{Item, RequestBody};
 use super::mappings::{Mapping, MappingKind, MappingStore, SentState};
 
 const PATH: &str = "/devicecontrol/operations";
@@ -337,7 +337,8 @@ impl OperationRelay {
         }
         let patch = RequestBody::default().with_text("status", FAILED);
         let patch = patch.with_text(FAILURE_REASON, "The operation was cancelled in the cloud.").finish();
-        let after = before.merge(&patch, &UNLIMITED, usize::MAX).map_err(|error| store_error(&error.into()))?;
+        let after =
+            before.merge(&patch, &JsonLimits::UNLIMITED, usize::MAX).map_err(|error| store_error(&error.into()))?;
         let statements = self.mappings.operation_statements(MappingKind::FinishedOperation, mapping);
         let stored = store_update(app, &self.caller, ProcessingOptions::skipping_full_topics(), &after, statements);
         stored.await.map(drop).map_err(|error| store_error(&error))

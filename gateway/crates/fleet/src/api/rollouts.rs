@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidegate_feature::{Features, Gateway, GatewayExtractor, GatewayRoute};
 use axum::extract::{Request, State};
 use axum::response::Response;
 use base64::Engine as _;
@@ -16,6 +15,7 @@ use tidegate_base::secret::text::{SecretKind, find};
 use tidegate_base::spec;
 use tidegate_base::text::shorten;
 use tidegate_core::error::ApiError;
+use tidegate_feature::{Features, Gateway, GatewayExtractor, GatewayRoute};
 use tidegate_server::access::Role;
 use tidegate_server::http::caller::Caller;
 use tidegate_server::http::json_response::{created_at, ok};
@@ -27,7 +27,9 @@ use tidegate_server::http::routes::HttpRoute;
 use tidegate_site_file::source::{TomlFile, files_to_bundle};
 
 use crate::revisions::max_revision_bytes;
-use crate::rollouts::{Manifest, NewRevision, Revision, RevisionFiles, Rollout, RolloutOptions, Rollouts, SiteRevision};
+use crate::rollouts::{
+    Manifest, NewRevision, Revision, RevisionFiles, Rollout, RolloutOptions, Rollouts, SiteRevision,
+};
 use crate::sites::Sites;
 
 /// The path of the list of revisions.
@@ -191,8 +193,9 @@ async fn create(State(app): GatewayExtractor, caller: Caller, request: Request) 
     let RevisionRequest { name, source, files, first_sites, options } = spec::parse(text)?;
     drop(body);
     let features = app.features;
-    let checking =
-        tokio::task::spawn_blocking(move || check(features, TomlFile { name, text: source.replace("\r\n", "\n") }, files));
+    let checking = tokio::task::spawn_blocking(move || {
+        check(features, TomlFile { name, text: source.replace("\r\n", "\n") }, files)
+    });
     let revision = checking.await.map_err(|_| Problem::internal("failed to check the site file"))??;
     let number = app.state::<Rollouts>().create(revision, first_sites, options, &caller.principal.user).await?;
     Ok(created_at(&format!("{}{REVISIONS_PATH}/{number}", caller.base_url), &status(&app)))

@@ -219,8 +219,10 @@ async fn poll(app: &Arc<Gateway>, state: &Mutex<BackupState>) {
         let WrittenBackup { name, bytes } = back_up(&own_app, &own_dir, &local_date(time_ms, &zone), &runtime)?;
         let last = LastBackup { directory: own_dir, is_on_own_mount, name, bytes, time_ms };
         // Without the record, the next start only makes one more backup.
-        let _ =
-            write_private_file(&own_app.state::<Backups>().data_dir.join(LAST_BACKUP_FILE), json!(last).to_string().as_bytes());
+        let _ = write_private_file(
+            &own_app.state::<Backups>().data_dir.join(LAST_BACKUP_FILE),
+            json!(last).to_string().as_bytes(),
+        );
         Ok(last)
     };
     match in_background(work).await {

@@ -28,11 +28,13 @@ mod topic_checks;
 mod value_checks;
 
 pub use self::checks::{SharedChecks, reads_statistics, sees_all_tenants};
+pub(crate) use self::display_names::{consumer_subject, topic_subject};
 pub use self::input_checks::input_state;
 pub use self::output_checks::output_state;
 pub use self::remedies::SILENT_SITE_REMEDY;
-pub use self::report::{ProblemViewer, STATISTICS_READERS, TenantProblem, tenant_problems, STATUS_PATH, Status, StatusPart, report};
-pub use self::topic_checks::{UNFED_QUEUE, consumer_state, needs_subscription, topic_state, unread_messages};
-pub(crate) use self::display_names::{consumer_subject, topic_subject};
 pub(crate) use self::report::routes;
+pub use self::report::{
+    ProblemViewer, STATISTICS_READERS, STATUS_PATH, Status, StatusPart, TenantProblem, report, tenant_problems,
+};
+pub use self::topic_checks::{UNFED_QUEUE, consumer_state, needs_subscription, topic_state, unread_messages};
 pub(crate) use self::value_checks::device_name;

@@ -1,6 +1,5 @@
 //! The lines of the status about outputs and other endpoints: failures, drops, dead letters, loops and pauses.
 
-
 use tidegate_base::problems::Condition;
 use tidegate_base::text::{format_bytes, pluralize};
 use tidegate_base::time::timestamps::format_duration;

@@ -6,14 +6,14 @@
 
 use std::sync::Arc;
 
-use tidegate_core::error::ApiError;
-use tidegate_server::http::caller::Caller;
 use serde_json::{Map, Value, json};
 use tidegate_base::config::ListenAddr;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
+use tidegate_core::error::ApiError;
 use tidegate_engine::subscription_extension::SubscriptionExtension;
 use tidegate_server::access::Principal;
+use tidegate_server::http::caller::Caller;
 
 use super::changes::{InlineContext, PreparedSubscription};
 use super::spec::normalize_fields;

@@ -11,11 +11,13 @@ use tidegate_core::error::ApiError;
 use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_feature::Gateway;
 use tidegate_feature::site_file::field_errors::Fields;
-use tidegate_feature::site_file::{ItemKind, PlannedItem, Section, SectionOutline, SectionPlan, SectionShape, SiteFileItem, StoredItem};
+use tidegate_feature::site_file::{
+    ItemKind, PlannedItem, Section, SectionOutline, SectionPlan, SectionShape, SiteFileItem, StoredItem,
+};
 use tidegate_server::access::Principal;
 
-use super::{NgsiSubscription, definition};
 use super::definition::SubscriptionDefinition;
+use super::{NgsiSubscription, definition};
 use crate::NgsiApp;
 use crate::request::WRITE_ROLE;
 
@@ -92,7 +94,9 @@ impl Section for SubscriptionSection {
             Ok(Some(PlannedItem {
                 current: current.map(|current| current.fields),
                 desired,
-                store: Box::new(move |plugins| Box::pin(async move { definition::store(app, caller, &name, fields, plugins).await })),
+                store: Box::new(move |plugins| {
+                    Box::pin(async move { definition::store(app, caller, &name, fields, plugins).await })
+                }),
             }))
         })
     }

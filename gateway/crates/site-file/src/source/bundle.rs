@@ -228,7 +228,8 @@ mod tests {
         }
         assert!(scan("[inputs.plc.driver.settings]\npassword = 'hunter2'").is_err());
         let text = LINK.replace("'hunter2'", "'mqtt://me:hunter2@broker'");
-        let lines = files_to_bundle(&TomlFile { name: "site.toml".to_owned(), text }, Features(&[])).err().unwrap_or_default();
+        let lines =
+            files_to_bundle(&TomlFile { name: "site.toml".to_owned(), text }, Features(&[])).err().unwrap_or_default();
         assert!(matches!(&lines[..], [line] if line.starts_with("site.toml:3: variables.weak: ")), "{lines:?}");
         let from_site = "uri = 'http://h/{token}?p=${key}'\nheaders.Authorization = 'Token me:${key}'";
         assert_eq!(scan(from_site), Ok(BTreeSet::new()));

@@ -26,7 +26,6 @@ pub(crate) struct InventoryFilter {
 }
 
 impl InventoryFilter {
-
     /// Parses the parameters. The first of a repeated parameter wins, and unknown parameters are ignored. As in
     /// Cumulocity, a query combines only with `text` and `onlyRoots`.
     ///
