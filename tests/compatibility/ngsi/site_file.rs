@@ -123,5 +123,5 @@ async fn a_table_and_the_plugin_that_reads_it_change_together() {
         let notification = endpoint.next().await.json().to_string();
         assert!(notification.contains(floor), "{notification}");
     }
-    gateway.wait_for_log("update the plugins of urn:ngsi-ld:Subscription:S").await;
+    wait_for_log(&gateway, &["update the plugins of", URN]).await;
 }
