@@ -5,6 +5,7 @@ use std::fs;
 use super::*;
 use crate::delivery::named_subscriptions::succeed;
 use crate::devices::inputs::upload_script;
+use crate::harness::PASSWORD;
 
 const URN: &str = "urn:ngsi-ld:Subscription:S";
 const SITE: &str = "/tidegate/v1/site";

@@ -11,7 +11,7 @@ use tidegate_base::digest::sha256_hex;
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
 use tidegate_feature::Gateway;
-use tidegate_feature::site_file::{ItemKind, Section, SectionShape};
+use tidegate_feature::site_file::{ItemKind, SectionShape};
 use tidegate_server::access::DEFAULT_TENANT;
 use tidegate_store::{Statement, StoreError};
 

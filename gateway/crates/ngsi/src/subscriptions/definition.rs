@@ -7,7 +7,6 @@
 use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
-use tidegate_base::config::ListenAddr;
 use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;

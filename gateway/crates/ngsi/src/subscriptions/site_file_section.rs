@@ -8,13 +8,10 @@ use serde_json::{Value, json};
 use tidegate_base::message::Tenant;
 use tidegate_base::text::pluralize;
 use tidegate_core::error::ApiError;
-use tidegate_engine::subscription_extension::PluginRef;
 use tidegate_feature::Gateway;
-use tidegate_feature::site_file::field_errors::Fields;
 use tidegate_feature::site_file::{
     ItemKind, PlannedItem, Section, SectionOutline, SectionPlan, SectionShape, SiteFileItem, StoredItem,
 };
-use tidegate_server::access::Principal;
 
 use super::definition::SubscriptionDefinition;
 use super::{NgsiSubscription, definition};
