@@ -132,14 +132,13 @@ pub fn router<S: HandlerState + Clone>(routes: Vec<HttpRoute<S>>, state: S) -> R
         // The router is built once, and lives as long as the process.
         let allowed: &'static str = Vec::from_iter(route.access().into_iter().map(|(name, _)| name)).join(", ").leak();
         let method_not_allowed = move || async move { S::Error::from(Problem::method_not_allowed(allowed)) };
-        router.route(&route.path, route.methods.into_router().fallback(method_not_allowed))
+        let mut methods = route.methods.into_router().fallback(method_not_allowed);
+        if !route.is_stateless {
+            methods = methods.layer(middleware::from_fn(run_to_completion::<S>));
+        }
+        router.route(&route.path, methods)
     };
-    let (stateless, stateful): (Vec<_>, Vec<_>) = routes.into_iter().partition(|route| route.is_stateless);
-    let stateful = stateful.into_iter().fold(Router::new(), add_route);
-    let stateless = stateless.into_iter().fold(Router::new(), add_route);
-    S::add_middleware(
-        stateless.merge(stateful.route_layer(middleware::from_fn(run_to_completion::<S>))).with_state(state),
-    )
+    S::add_middleware(routes.into_iter().fold(Router::new(), add_route).with_state(state))
 }
 
 /// Runs a request in its own task, because hyper drops the future when the client disconnects. In-memory state must be
