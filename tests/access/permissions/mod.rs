@@ -575,11 +575,10 @@ fn routes_are_added_only_through_the_route_tables() {
         }
     }
     let expected = [
-        "src/cli/serve/mod.rs",
+        "crates/feature/src/routes/mod.rs",
         "crates/server/src/http/routes.rs",
         "crates/server/src/mqtt/websocket/mod.rs",
-        "crates/admin/src/routes.rs",
     ]
     .map(|file| (file.to_owned(), 1));
-    assert_eq!(found, expected.into(), "add routes to a list that `tidegate_api::routes::families` reads");
+    assert_eq!(found, expected.into(), "add routes to those that a feature's `routes` returns");
 }

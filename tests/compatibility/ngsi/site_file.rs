@@ -75,7 +75,7 @@ async fn only_a_file_with_the_section_prunes_subscriptions() {
 }
 
 #[tokio::test]
-async fn an_export_keeps_the_limited_subscriber_and_the_metadata_plugin() {
+async fn an_export_keeps_the_subscriber_the_limits_and_the_metadata_plugin() {
     let gateway = Gateway::with_config(PUSH_CONFIG).await;
     let mut endpoint = MockEndpoint::start().await;
     for site in ["old", "new"] {
@@ -87,9 +87,16 @@ async fn an_export_keeps_the_limited_subscriber_and_the_metadata_plugin() {
     let body = deep_merge(subscription(&endpoint.url("/")), &fields);
     gateway.post(SUBSCRIPTIONS, &body).user("courier", PASSWORD).await.expect(201);
 
+    succeed(&gateway, &format!("queue update {URN} --ttl-seconds 7200"));
+    let (_, _, refusal) = gateway.run(&["queue", "update", URN, "--on-full", "reject"], "");
+    assert!(refusal.contains("Only quotaBytes and ttlSeconds"), "{refusal}");
+
     let mut site = gateway.get(SITE).await.expect(200).json();
     assert_eq!(site["ngsiSubscriptions"][URN]["subscriber"], "courier");
-    let other = Gateway::with_config(PUSH_CONFIG).await;
+    assert_eq!(site["ngsiSubscriptions"][URN]["ttlSeconds"], 7200);
+    // Only the site file allows the endpoint here.
+    let other = Gateway::start().await;
+    site["destinations"] = json!({endpoint.url("").trim_start_matches("http://"): {}});
     other.put(SITE, &site).await.expect(200);
     assert_eq!(other.get(SITE).await.expect(200).json(), site);
     assert_eq!(other.put(SITE, &site).await.expect(200).json()["changes"], json!([]));

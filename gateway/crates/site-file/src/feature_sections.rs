@@ -6,26 +6,19 @@ use std::mem::take;
 use serde_json::Value;
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
-use tidegate_core::subscriptions::subscription_changes::PreparedUpdate;
 use tidegate_engine::output::kinds::UsedItem;
-use tidegate_engine::routing_table::SubscriptionRoute;
-use tidegate_engine::subscription_extension::{PluginRef, SubscriptionExtension};
+use tidegate_engine::subscription_extension::SubscriptionExtension;
 use tidegate_feature::Gateway;
 use tidegate_feature::site_file::field_errors::{DocumentPath, Fields, into_fields};
 use tidegate_feature::site_file::{ItemKind, Section, SectionPlan, SectionShape, SiteFileItem, StoredItem};
-use tidegate_plugin::World;
 
+use super::owned_queues;
+use super::owned_queues::OwnedQueue;
 use super::plan::Planner;
-use super::planned_plugin::PlannedPluginRef;
 use super::plugin_refs::{PluginCatalog, PluginLabels};
 use super::report::ItemLabel;
 use super::secrets::{SecretForm, SecretPath};
-use super::subscriptions::{
-    PLUGIN_LISTS, PluginLists, add_plugin_lists, check_plugins, check_update, resolve_plugins, take_plugin_lists,
-};
 use super::table_step::add_kept_tables;
-
-const METADATA: &str = "metadata";
 
 /// The items of a section that exist, but that the site file does not describe.
 pub(super) struct UndescribedItems {
@@ -71,111 +64,47 @@ async fn plan_item(
     let name = item.name.clone();
     let path = item.path.clone();
     let route = existing.as_ref().and_then(|existing| existing.route.as_deref());
-    let mut plugins = ItemPlugins::default();
-    if section.has_plugins() {
-        plugins = ItemPlugins::take(planner, catalog, &mut item, route).await?;
-    }
     let (app, tenant) = (planner.app, planner.tenant);
-    let desired_plugins = plugins.canonical();
-    let current_plugins =
-        route.map(|route| render_plugins(route, |named| catalog.canonical(named))).unwrap_or_default();
+    let mut queue = None;
+    if section.has_subscriptions() {
+        queue = Some(OwnedQueue::take(planner, catalog, &mut item, route).await?);
+    }
     let mut section_plan = SectionPlan {
         app,
         caller: planner.caller,
         keeps_data: planner.prune && !planner.deletes_data(),
-        changes_plugins: desired_plugins != current_plugins,
         item_count,
         errors: take(&mut planner.errors),
+        connection_error: None,
         warnings: take(&mut planner.warnings),
     };
     let planned = section.plan(&mut section_plan, item).await?;
     planner.errors = section_plan.errors;
     planner.warnings = section_plan.warnings;
+    if let Some(error) = section_plan.connection_error {
+        planner.add_connection_error(&path, error);
+    }
     let Some(mut planned) = planned else { return Ok(()) };
 
     planner.feature_items.insert((kind, name.clone()), planned.desired.clone());
-    planned.desired.extend(desired_plugins);
+    planned.desired.extend(queue.iter().flat_map(OwnedQueue::canonical));
     if let (Some(current), Some(route)) = (&mut planned.current, route) {
-        current.extend(current_plugins);
+        current.extend(owned_queues::render(app, route, |named| catalog.canonical(named)));
         add_kept_tables(app, tenant, route.id, current);
     }
     let Some(mut change) = planner.compare(kind, &name, planned.current.as_ref(), &planned.desired) else {
         return Ok(());
     };
-    if let Some(route) = route {
-        planner.changing_ids.insert(route.id);
-        let metadata = plugins.metadata.as_ref().map(|planned| planned.named.clone());
-        check_update(planner, &path, route, &plugins.lists, metadata, &mut change);
-        if planner.table_step.includes_update(&change.fields) {
-            let (id, lists) = (route.id, plugins.lists.clone());
-            planner.table_step.changes.push(format!("update the plugins of {name}"));
-            planner.table_step.updates.push(Box::pin(async move {
-                Ok(PreparedUpdate::load_plugins(app, tenant, id, resolve_plugins(app, tenant, lists).await?).await?)
-            }));
-        }
+    if let (Some(queue), Some(route)) = (&mut queue, route) {
+        queue.plan_update(planner, &path, route, &mut change);
     }
     let store = planned.store;
-    planner.add_step(change, async move { store(plugins.resolve(app, tenant).await?).await });
+    planner.add_step(change, async move {
+        let Some(queue) = queue else { return store(SubscriptionExtension::default()).await };
+        store(queue.resolve_plugins(app, tenant).await?).await?;
+        queue.store_limits(app, tenant, &name).await
+    });
     Ok(())
-}
-
-/// The plugins of an item.
-#[derive(Default)]
-struct ItemPlugins {
-    lists: PluginLists,
-    metadata: Option<PlannedPluginRef>,
-}
-
-impl ItemPlugins {
-    /// Removes them from the item's fields, and checks them.
-    async fn take(
-        planner: &mut Planner<'_>,
-        catalog: &PluginCatalog,
-        SiteFileItem { path, fields, .. }: &mut SiteFileItem,
-        route: Option<&SubscriptionRoute>,
-    ) -> Result<Self, ApiError> {
-        let (mut lists, _) = take_plugin_lists(planner, catalog, path, fields, route);
-        check_plugins(planner, catalog, &mut lists, route, Some("these subscriptions do not support")).await?;
-        for (field, _) in PLUGIN_LISTS {
-            if fields.remove(field).is_some_and(|list| !list.is_array()) {
-                planner.errors.add(&path.join(field), "must be a list");
-            }
-        }
-        let stored = route.and_then(|route| route.extension.metadata.as_ref());
-        let parse = |value| catalog.parse_ref(planner, path.join(METADATA), value, stored.as_slice());
-        let mut metadata = fields.remove(METADATA).and_then(parse);
-        if let Some(planned) = &mut metadata {
-            match stored.filter(|stored| catalog.canonical(stored) == planned.canonical()) {
-                Some(stored) => planned.named = stored.clone(),
-                None => _ = catalog.check_ref(planner, World::Metadata, planned, stored).await?,
-            }
-        }
-        Ok(Self { lists, metadata })
-    }
-
-    fn canonical(&self) -> Fields {
-        let mut fields: Fields =
-            self.metadata.iter().map(|planned| (METADATA.to_owned(), planned.canonical())).collect();
-        add_plugin_lists(&mut fields, self.lists.each_ref().map(Vec::as_slice), PlannedPluginRef::canonical);
-        fields
-    }
-
-    /// Fills in the versions, which an earlier step may have uploaded.
-    async fn resolve(self, app: &Gateway, tenant: &Tenant) -> Result<SubscriptionExtension, ApiError> {
-        let [filters, transforms] = resolve_plugins(app, tenant, self.lists).await?;
-        let metadata = match self.metadata {
-            Some(planned) => Some(planned.resolve(app, tenant).await?),
-            None => None,
-        };
-        Ok(SubscriptionExtension { filters, transforms, metadata, ..SubscriptionExtension::default() })
-    }
-}
-
-fn render_plugins(route: &SubscriptionRoute, render: impl Fn(&PluginRef) -> Value) -> Fields {
-    let SubscriptionExtension { filters, transforms, metadata, .. } = &route.extension;
-    let mut fields: Fields = metadata.iter().map(|named| (METADATA.to_owned(), render(named))).collect();
-    add_plugin_lists(&mut fields, [filters, transforms], render);
-    fields
 }
 
 /// Checks that an input or output may use a feature's item, as that will be once the site file is applied.
@@ -241,7 +170,7 @@ pub(super) async fn export(
             SecretPath::new(&[&kind, &name], "").replace_redacted(&mut masked, &fields.into(), secrets);
             fields = into_fields(masked);
         }
-        fields.extend(route.iter().flat_map(|route| render_plugins(route, |named| labels.render(named))));
+        fields.extend(route.iter().flat_map(|route| owned_queues::render(app, route, |named| labels.render(named))));
         (name, fields)
     };
     Ok(section.stored_items(app, tenant).await?.into_iter().map(render).collect())

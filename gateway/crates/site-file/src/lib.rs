@@ -37,6 +37,7 @@ mod occasion;
 mod output_queues;
 mod output_series;
 mod outputs;
+mod owned_queues;
 mod plan;
 mod planned_plugin;
 mod plugin_refs;

@@ -82,8 +82,8 @@ fn topic_line(explanation: &Explanation) -> String {
     let topic = &explanation.topic.topic;
     let (queue, storage) = match &topic.output {
         Some(output) => (format!("queue of {output}"), "stored"),
-        None if explanation.wanted => (format!("queue {}", topic.name), "stored for its consumers"),
-        None => (format!("queue {}", topic.name), "not stored: the queue has no consumer"),
+        None if explanation.wanted => (format!("queue {}", topic.display_name()), "stored for its consumers"),
+        None => (format!("queue {}", topic.display_name()), "not stored: the queue has no consumer"),
     };
     let mut notes = vec![storage];
     if !explanation.fits {

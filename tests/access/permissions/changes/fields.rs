@@ -17,6 +17,7 @@ use crate::harness::{Gateway, PASSWORD, TestRequest};
 /// The fields of an output that its own routes have beside `push`.
 const QUEUE_FIELDS: &str = "apis device deviceIdType filters includeStates nonPersistent onFault paused quotaBytes \
                             subscription transforms ttlSeconds typeFilter";
+const NGSI_SUBSCRIPTIONS: &str = "/ngsi-ld/v1/subscriptions";
 /// It opens the site file to a user who may only change devices and charts.
 const ROLE_OF_ANOTHER_SECTION: &str = "ROLE_TIDEGATE_STREAM_ADMIN";
 
@@ -82,7 +83,11 @@ impl Trial {
 
     /// The sections that are pruned only if a file names them, with their roles.
     fn sections_to_name(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
-        let sections = [("devices", "ROLE_INVENTORY_ADMIN"), ("tables", "ROLE_TIDEGATE_PLUGIN_ADMIN")];
+        let sections = [
+            ("devices", "ROLE_INVENTORY_ADMIN"),
+            ("ngsiSubscriptions", "ROLE_INVENTORY_ADMIN"),
+            ("tables", "ROLE_TIDEGATE_PLUGIN_ADMIN"),
+        ];
         sections.into_iter().filter(|(section, _)| self.has_section(section))
     }
 
@@ -207,6 +212,7 @@ impl Trial {
 
 fn own_path(item: &Item) -> String {
     let collection = match item.section() {
+        "ngsiSubscriptions" => return format!("{NGSI_SUBSCRIPTIONS}/{}", item.name()),
         "site" => return format!("{SITE}/settings"),
         "retention" => return "/tidegate/v1/retention".to_owned(),
         "devices" => "device-settings",
@@ -238,6 +244,11 @@ fn creation(item: &Item) -> Attempt {
             Attempt::json("POST", OUTPUTS, &body)
         }
         "subscriptions" => Attempt::json("POST", "/tidegate/v1/subscriptions", &subscription_body(item, &item.fields)),
+        "ngsiSubscriptions" => {
+            let mut body = item.fields.clone();
+            body["id"] = item.name().into();
+            Attempt::json("POST", NGSI_SUBSCRIPTIONS, &body)
+        }
         _ => replacement(item, &item.fields),
     }
 }

@@ -416,7 +416,10 @@ pub async fn delete_versions(app: &Gateway, tenant: &Tenant, versions: &[PluginV
         let outputs: Vec<_> =
             routes.iter().filter_map(|route| route.topic.owning_output().map(str::to_owned)).collect();
         routes.retain(|route| route.topic.owning_output().is_none());
-        let subscriptions = routes.iter().map(|route| format!("{} ({})", route.id, route.topic.name));
+        let subscriptions = routes.iter().map(|route| match &route.protocol {
+            Some(subscription) => subscription.name().to_owned(),
+            None => format!("{} ({})", route.id, route.topic.name),
+        });
         let inputs = inputs.iter().map(|input| input.queue.name.to_string());
         let users: Vec<_> = list_users("subscriptions", subscriptions)
             .into_iter()

@@ -150,20 +150,31 @@ async fn update(
     {
         return Err(InvalidInput::new(&field.name, "is only for persistent queues").into());
     }
-    store_settings(&app, &key, |current| restrict_for_output(&app, &key, apply_settings(current, &fields)?)).await?;
+    store_settings(&app, &key, |current| restrict_for_owner(&app, &key, current, apply_settings(current, &fields)?))
+        .await?;
     Ok(ok(&render_with_consumers(&app, &caller, &key)))
 }
 
-/// An output's own queue has only the settings that the output has as fields, because an export would lose the others.
-fn restrict_for_output(app: &Gateway, key: &TopicKey, settings: TopicSettings) -> Result<TopicSettings, InvalidInput> {
-    if key.owning_output().is_none() {
-        return Ok(settings);
-    }
+/// The own queue of an output or a subscription has only the settings that its owner has as fields, because an export
+/// would lose the others.
+fn restrict_for_owner(
+    app: &Gateway,
+    key: &TopicKey,
+    stored: TopicSettings,
+    settings: TopicSettings,
+) -> Result<TopicSettings, InvalidInput> {
+    let owner = match key.owning_output() {
+        Some(_) => "an output's own queue",
+        None if key.is_subscription_owned() => "a subscription's own queue",
+        None => return Ok(settings),
+    };
     let active = app.topics.policy(key);
     let requested = app.topics.resolve_settings(key, settings);
-    if requested.on_full != active.on_full || requested.gap_messages != active.gap_messages || settings.origin.is_some()
-    {
-        return Err(InvalidInput::new("", "Only quotaBytes and ttlSeconds can be set for an output's own queue."));
+    // A subscription's queue would ignore another policy.
+    let changes_policy = requested.on_full != active.on_full
+        || (settings.on_full != stored.on_full && settings.on_full.is_some_and(|on_full| on_full != active.on_full));
+    if changes_policy || requested.gap_messages != active.gap_messages || settings.origin.is_some() {
+        return Err(InvalidInput::new("", format!("Only quotaBytes and ttlSeconds can be set for {owner}.")));
     }
     Ok(TopicSettings { on_full: None, gap_messages: None, ..settings })
 }

@@ -8,6 +8,7 @@ use ::config::{Config as Merged, Environment, File as FileSource, FileFormat, Ma
 use super::allowed_values::{ConfigSource, ValueRule};
 use super::complete::Config;
 use super::section::{Profile, SettingsSection};
+use crate::secret;
 use crate::text::file_kind::ExpectedFile;
 use crate::text::text_encoding::{MAX_FILE_BYTES, read_text};
 
@@ -352,7 +353,7 @@ fn describe_rejected(rule: &ValueRule, value: &Value) -> String {
 
 fn describe_value(value: &Value) -> String {
     match &value.kind {
-        ValueKind::String(text) => format!("{:?}", text.chars().take(64).collect::<String>()),
+        ValueKind::String(text) => format!("{:?}", secret::text::mask(text).chars().take(64).collect::<String>()),
         ValueKind::Table(_) => "a section".to_owned(),
         ValueKind::Array(_) => "a list".to_owned(),
         ValueKind::Float(number) => format!("{number:?}"),

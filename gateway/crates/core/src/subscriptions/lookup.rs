@@ -67,7 +67,9 @@ fn find(
     named.pop().ok_or_else(|| match id {
         Some(_) => not_found(),
         None => {
-            let message = format!("There is no subscription '{name}'. `tidegate subscription list` lists them.");
+            // Only the subscriptions of protocol families have a URN as their name.
+            let subject = if id_or_name.contains(':') { "queue" } else { "subscription" };
+            let message = format!("There is no subscription '{name}'. `tidegate {subject} list` lists them.");
             ApiError::not_found("reliable-notification", message)
         }
     })

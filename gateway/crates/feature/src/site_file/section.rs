@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use serde_json::Value;
+use tidegate_base::json::InvalidInput;
 use tidegate_base::message::Tenant;
 use tidegate_core::error::ApiError;
 use tidegate_engine::routing_table::SubscriptionRoute;
@@ -25,9 +26,9 @@ pub trait Section: Sync {
     /// The JSON Schema of an item. `api` has the schemas of the OpenAPI document, by name.
     fn item_schema(&self, api: &Value) -> Value;
 
-    /// Whether its items are subscriptions with `filters`, `transforms` and `metadata`, which cannot be processors. The
-    /// other methods do not see these fields.
-    fn has_plugins(&self) -> bool {
+    /// Whether its items are subscriptions with their own queues. They then have `filters`, `transforms`, `metadata`,
+    /// `quotaBytes` and `ttlSeconds`, which the other methods do not see. They cannot have processors.
+    fn has_subscriptions(&self) -> bool {
         false
     }
 
@@ -97,12 +98,12 @@ pub struct SectionPlan<'a> {
     pub caller: &'a Caller,
     /// Whether a change must be skipped if it would delete data, as during the trial of a revision.
     pub keeps_data: bool,
-    /// Whether the item's plugins change.
-    pub changes_plugins: bool,
     /// The items that exist, and the new ones that have been planned.
     pub item_count: usize,
     /// The errors of the site file.
     pub errors: FieldErrors,
+    /// Why the item may not connect to its endpoint. It is no error if the site file allows that destination.
+    pub connection_error: Option<InvalidInput>,
     /// What is valid, but probably a mistake.
     pub warnings: FieldErrors,
 }

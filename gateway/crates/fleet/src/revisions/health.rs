@@ -126,7 +126,7 @@ fn check_status(app: &Gateway) -> Failures {
             problems::ItemKind::Plugin => Some((ItemKind::Plugin, name.clone())),
             problems::ItemKind::Queue => Some((ItemKind::Subscription, name.clone())),
             problems::ItemKind::Subscription => {
-                let section = app.features.sections().into_iter().find(|section| section.has_plugins());
+                let section = app.features.sections().into_iter().find(|section| section.has_subscriptions());
                 section.map(|section| (section.outline().kind, name.clone()))
             }
             _ => continue,

@@ -15,7 +15,7 @@ use tidegate_server::access::Principal;
 use tidegate_server::http::caller::Caller;
 
 use super::changes::{InlineContext, PreparedSubscription};
-use super::spec::normalize_fields;
+use super::spec::{READ_ONLY_FIELDS, normalize_fields};
 use super::{NgsiSubscription, SubscriptionSettings, changes, secrets, unsupported, validation};
 use crate::NgsiApp;
 use crate::context::JsonLdContext;
@@ -23,7 +23,6 @@ use crate::context::core::is_core_context_url;
 use crate::context::registry::ContextKind;
 use crate::error::Error;
 use crate::names::is_uri;
-use crate::request::WRITE_ROLE;
 use crate::visibility::EntityVisibility;
 
 const CONTEXT: &str = "@context";
@@ -31,7 +30,7 @@ const NOTIFICATION_CONTEXT: &str = "jsonldContext";
 const CONTEXT_URL: &str = "@id";
 const EXTENSION: &str = "tidegate";
 /// Names the user whose rights limit the notifications. Without it, a copy of the subscription would send more.
-const SUBSCRIBER: &str = "subscriber";
+pub(super) const SUBSCRIBER: &str = "subscriber";
 
 /// A subscription in the canonical form.
 pub(crate) struct SubscriptionDefinition {
@@ -75,29 +74,27 @@ impl SubscriptionDefinition {
     }
 }
 
-/// Validates a subscription of the caller's tenant. Checks the caller's rights if it differs from the stored one, or
-/// `is_changed` is set. It changes nothing, but stores a context that it fetches (`ngsi.fetch_contexts`).
+/// Validates a subscription of the caller's tenant, except for whether it may connect to its endpoint. It changes nothing,
+/// but stores a context that it fetches (`ngsi.fetch_contexts`).
 ///
+/// It checks the caller's rights even if nothing changes, because a dry run would otherwise confirm the guess of a secret.
 /// Unlike the API, it accepts an `expiresAt` that has passed, so that a site file does not become invalid by waiting.
 pub(super) async fn prepare(
     app: &NgsiApp,
     caller: &Caller,
     urn: &str,
     fields: Map<String, Value>,
-    is_changed: bool,
-) -> Result<(SubscriptionDefinition, PreparedSubscription), InvalidInput> {
+) -> Result<(SubscriptionDefinition, PreparedSubscription), Error> {
     let tenant = &caller.principal.tenant;
     let existing = app.subscriptions.get(tenant, urn);
-    let existing = existing.as_deref();
-    let mut prepared = parse(app, caller, urn, fields, existing).await.map_err(Error::into_invalid_input)?;
-    let is_hosted = prepared.inline_context.is_some() || is_hosted(app, tenant, &prepared.settings.context);
-    let definition = SubscriptionDefinition::new(app, tenant, &prepared.settings, &prepared.extension, is_hosted);
-    let active = existing.and_then(|existing| SubscriptionDefinition::of_active(app, existing));
-    if is_changed || active.is_none_or(|active| active.fields != definition.fields) {
-        let authorized = authorize_change(app, &caller.principal, existing, &mut prepared.settings).await;
-        authorized.map_err(Error::into_invalid_input)?;
+    if let Some(existing) = &existing {
+        validation::subscriber_after_change(app, Some(&caller.principal), &existing.settings()).await?;
+    } else {
+        changes::check_capacity(app, tenant)?;
     }
-    Ok((definition, prepared))
+    let prepared = parse(app, caller, urn, fields, existing.as_deref()).await?;
+    let is_hosted = prepared.inline_context.is_some() || is_hosted(app, tenant, &prepared.settings.context);
+    Ok((SubscriptionDefinition::new(app, tenant, &prepared.settings, &prepared.extension, is_hosted), prepared))
 }
 
 /// Loads the plugins, and creates or replaces the subscription. A replaced one keeps its queue and its plugins' state.
@@ -108,7 +105,11 @@ pub(super) async fn store(
     fields: Map<String, Value>,
     plugins: SubscriptionExtension,
 ) -> Result<(), ApiError> {
-    let (_, mut prepared) = prepare(app, caller, urn, fields, true).await?;
+    let (_, mut prepared) = prepare(app, caller, urn, fields).await?;
+    validation::check_endpoint(app, &prepared.settings)?;
+    if !sees_all(&caller.principal) {
+        prepared.settings.subscriber = Some(caller.principal.user.clone());
+    }
     prepared.extension = with_plugins(prepared.extension, plugins);
     let guard = app.subscription_lock.lock().await;
     let Some(existing) = app.subscriptions.get(&prepared.tenant, urn) else {
@@ -126,7 +127,7 @@ fn with_plugins(options: SubscriptionExtension, plugins: SubscriptionExtension) 
     SubscriptionExtension { filters, transforms, metadata, ..options }
 }
 
-/// Deletes a subscription, if it exists, with its undelivered notifications. The user needs [`WRITE_ROLE`].
+/// Deletes a subscription, if it exists, with its undelivered notifications.
 pub(crate) async fn remove(app: &NgsiApp, tenant: &Tenant, urn: &str) -> Result<(), Error> {
     let _guard = app.subscription_lock.lock().await;
     match app.subscriptions.get(tenant, urn) {
@@ -164,40 +165,33 @@ async fn parse(
         // Like the other items of a site file, the subscription outlasts its author, unless that user may not read everything.
         (None, None) => (!sees_all(principal)).then(|| principal.user.clone()),
     };
+    let names_another =
+        |name: &Arc<str>| *name != principal.user && old.as_ref().is_none_or(|old| old.subscriber != subscriber);
+    if !sees_all(principal) && subscriber.as_ref().is_some_and(names_another) {
+        return Err(InvalidInput::new(SUBSCRIBER, "must be your own name, because you may not read all devices").into());
+    }
+    if let Some(field) = READ_ONLY_FIELDS.into_iter().find(|field| fields.contains_key(*field)) {
+        return Err(InvalidInput::new(field, "is set by the gateway; to pause a subscription, set isActive").into());
+    }
     let context_json = fields.remove(CONTEXT).unwrap_or_default();
     let (context, inline_context) = parse_context(app, caller, context_json, old.as_deref()).await?;
     let mut fields = normalize_fields(fields);
     let no_fields = Map::new();
     let old_fields = old.as_ref().map_or(&no_fields, |old| &old.fields);
     secrets::keep_secrets(&mut fields, old_fields)?;
-    let has_notification_terms = fields.get(NOTIFICATION_CONTEXT).is_some_and(|json| json[CONTEXT_URL].is_string());
+    let has_notification_terms = fields.get(NOTIFICATION_CONTEXT).is_some_and(Value::is_object);
     let notification_terms = if has_notification_terms { fields.remove(NOTIFICATION_CONTEXT) } else { None };
     let mut settings = validation::parse_settings(app, tenant, fields, context, subscriber).await?;
     if let Some(json) = notification_terms {
+        if json.get(CONTEXT_URL).is_none() {
+            let reason = "needs the key '@id' with the URL to which notifications link";
+            return Err(InvalidInput::new(NOTIFICATION_CONTEXT, reason).into());
+        }
         settings.notification_context = resolve_context(app, tenant, &json, NOTIFICATION_CONTEXT).await?;
         settings.fields.insert(NOTIFICATION_CONTEXT.to_owned(), json[CONTEXT_URL].clone());
     }
     unsupported::check_changes(old_fields, &settings.fields)?;
-    validation::check_endpoint(app, &settings)?;
     Ok(PreparedSubscription { tenant: tenant.clone(), id: urn.to_owned(), settings, extension, inline_context })
-}
-
-/// Checks that the user may create or replace the subscription. A user who may not read everything becomes its subscriber.
-async fn authorize_change(
-    app: &NgsiApp,
-    principal: &Principal,
-    existing: Option<&NgsiSubscription>,
-    settings: &mut SubscriptionSettings,
-) -> Result<(), Error> {
-    principal.require(WRITE_ROLE)?;
-    match existing {
-        Some(existing) => _ = validation::subscriber_after_change(app, Some(principal), &existing.settings()).await?,
-        None => changes::check_capacity(app, &principal.tenant)?,
-    }
-    if !sees_all(principal) {
-        settings.subscriber = Some(principal.user.clone());
-    }
-    Ok(())
 }
 
 fn sees_all(principal: &Principal) -> bool {

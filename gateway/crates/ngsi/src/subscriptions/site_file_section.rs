@@ -13,10 +13,11 @@ use tidegate_feature::site_file::{
     ItemKind, PlannedItem, Section, SectionOutline, SectionPlan, SectionShape, SiteFileItem, StoredItem,
 };
 
-use super::definition::SubscriptionDefinition;
-use super::{NgsiSubscription, definition};
+use super::definition::{SUBSCRIBER, SubscriptionDefinition};
+use super::{NgsiSubscription, definition, validation};
 use crate::NgsiApp;
 use crate::request::WRITE_ROLE;
+use crate::visibility::EntityVisibility;
 
 pub(crate) struct SubscriptionSection;
 
@@ -33,15 +34,16 @@ impl Section for SubscriptionSection {
 
     fn item_schema(&self, api: &Value) -> Value {
         let plugins = &api["NewSubscriptionExtension"]["properties"];
+        let limit = json!({"type": "integer", "minimum": 1});
         json!({
             "type": "object",
             "description": "An NGSI-LD subscription as its API takes it, without `id`.",
             "required": ["notification"],
-            "properties": {"filters": plugins["filters"], "transforms": plugins["transforms"], "metadata": plugins["filters"]["items"], "subscriber": {"type": "string"}},
+            "properties": {"filters": plugins["filters"], "transforms": plugins["transforms"], "metadata": plugins["filters"]["items"], "subscriber": {"type": "string"}, "quotaBytes": limit, "ttlSeconds": limit},
         })
     }
 
-    fn has_plugins(&self) -> bool {
+    fn has_subscriptions(&self) -> bool {
         true
     }
 
@@ -77,20 +79,28 @@ impl Section for SubscriptionSection {
             let caller = plan.caller;
             let existing = app.subscriptions.get(&caller.principal.tenant, &name);
             let current = existing.and_then(|existing| SubscriptionDefinition::of_active(app, &existing));
-            let desired = match definition::prepare(app, caller, &name, fields.clone(), plan.changes_plugins).await {
-                Ok((desired, _)) => desired.fields,
+            let (desired, prepared) = match definition::prepare(app, caller, &name, fields.clone()).await {
+                Ok(prepared) => prepared,
                 Err(error) => {
-                    plan.errors.add_invalid(&path, error);
+                    plan.errors.add_invalid(&path, error.into_invalid_input());
                     return Ok(None);
                 }
             };
+            plan.connection_error = validation::check_endpoint(app, &prepared.settings).err();
+            if prepared.settings.visibility(app, &prepared.tenant) == EntityVisibility::NoDevices {
+                let warning = "is not a user of this tenant, so the subscription gets no entities of devices";
+                plan.warnings.add(&path.join(SUBSCRIBER), warning);
+            }
+            if prepared.settings.spec.is_expired(&app.clock) {
+                plan.warnings.add(&path.join("expiresAt"), "has passed, so the subscription sends nothing");
+            }
             if current.is_none() {
                 let limit = app.config.limits.subscriptions_per_tenant;
                 plan.errors.check_limit(&path, plan.item_count, limit, "limits.subscriptions_per_tenant");
             }
             Ok(Some(PlannedItem {
                 current: current.map(|current| current.fields),
-                desired,
+                desired: desired.fields,
                 store: Box::new(move |plugins| {
                     Box::pin(async move { definition::store(app, caller, &name, fields, plugins).await })
                 }),
