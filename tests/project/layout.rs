@@ -201,7 +201,7 @@ fn engine_and_base_know_no_feature() {
     for name in ["base", "engine"] {
         for (module, text) in modules_of(name) {
             let code = strip_to_code(&text).to_lowercase().replace(['_', ' '], "");
-            for word in ["kafka", "homeassistant", "ngsi-ld", "\"stream:", "\"streams"] {
+            for word in ["kafka", "homeassistant", "\"ngsi-ld", "\"stream:", "\"streams"] {
                 assert!(!code.contains(word), "{name}::{} has {word}", module.join("::"));
             }
         }

@@ -326,10 +326,11 @@ async fn check_sections(includes: fn(&str) -> bool) {
     let pump = gateway.device("pump").await;
     let external_id = json!({"type": "c8y_Serial", "externalId": "pump"});
     gateway.post(&format!("/identity/globalIds/{pump}/externalIds"), &external_id).await.expect(201);
+    let object = gateway.get(&format!("/inventory/managedObjects/{pump}")).await.expect(200).json();
     let roles = all_roles(&gateway, "edge/admin").await.into_iter().collect();
     let schema = site_file_schema(&gateway);
     let mut trial = Trial { gateway, roles, schema, users: BTreeMap::new(), site: Value::Null, mismatches: Vec::new() };
-    for item in table::read(&pump) {
+    for item in table::read(&pump, object["creationTime"].as_str().unwrap()) {
         if includes(item.section()) && trial.has_section(item.section()) {
             trial.check_item(&item).await;
         }
@@ -386,7 +387,7 @@ async fn each_field_of_the_site_file_is_in_the_table() {
     let mut all = BTreeSet::new();
     add_paths(&schema, None, "", &mut all);
     let mut listed = BTreeSet::new();
-    for item in table::read("1") {
+    for item in table::read("1", "") {
         for fields in item.edits.iter().map(|edit| &edit.fields).chain([&item.fields, &item.invalid_fields]) {
             add_paths(&schema, Some(&item.added_to(json!({}), fields)), "", &mut listed);
         }

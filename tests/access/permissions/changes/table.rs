@@ -49,8 +49,8 @@ impl Item {
     }
 }
 
-/// `pump` is the id of a managed object.
-pub(super) fn read(pump: &str) -> Vec<Item> {
+/// `pump` is the id of a managed object, and `created` its creation time.
+pub(super) fn read(pump: &str, created: &str) -> Vec<Item> {
     let ca = TestCa::new();
     let (certificate, key) = ca.client_pem("box");
     let mut constants = vec![
@@ -58,6 +58,7 @@ pub(super) fn read(pump: &str) -> Vec<Item> {
         ("CERTIFICATE".to_owned(), json!(certificate).to_string()),
         ("KEY".to_owned(), json!(key).to_string()),
         ("PUMP".to_owned(), pump.to_owned()),
+        ("CREATED".to_owned(), created.to_owned()),
     ];
     let text = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/access/permissions/changes/fields.txt"));
     let mut items: Vec<Item> = Vec::new();

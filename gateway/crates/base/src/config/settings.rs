@@ -177,7 +177,7 @@ settings! {
             small(
                 200_000,
                 "120 MB → 16 MB, by calculation, for the documents of all requests",
-                "Smaller sites and NGSI-LD batches."
+                "Smaller site files and batches of entities."
             );
         /// Maximum number of objects, child references or stream records in one request. It also limits how many
         /// objects one request can delete from a hierarchy. Exceeding it returns 422.

@@ -11,7 +11,7 @@ declare_metrics! {
                 (`unknown_topic`), not permitted (`forbidden`), not added to a full queue (`topic_full`), no space in \
                 the latest values of a stream or the retained messages of a tenant (`latest_full`), in flight with QoS \
                 0 when the store failed (`interrupted`). `row_warning` counts rows that were processed with a warning, \
-                and `ignored_command` the commands from Home Assistant that were not executed. `influx_line` counts \
+                and `ignored_command` the commands that an output received and did not execute. `influx_line` counts \
                 the lines that the InfluxDB API has refused.",
             alert: "Any reason except `row_warning`.";
     }
