@@ -144,7 +144,8 @@ async fn site_file_exports_prunes_and_explains_settings() {
             "has 10 errors",
         ],
     );
-    assert!(!errors.contains("JSON") && !errors.contains("column"), "{errors}");
+    // Only a plugin's own message has a position in the JSON text of its settings.
+    assert!(errors.lines().all(|line| !line.contains("column") || line.contains("filters[0].settings")), "{errors}");
 
     // A rule and a range are compared in whichever order they are written, and by any address of the device.
     let id = create_device(&gateway, "Gas", SERIAL, "gas").await;
