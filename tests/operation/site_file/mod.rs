@@ -225,7 +225,7 @@ transforms = [
   { plugin = "window" },
   { plugin = "convert", settings = { factor = "two" } }, # subscriptions.cloud[1].transforms[1].settings:
 ]
-[[subscriptions.cloud]] # subscriptions.cloud[2]: has the same topic and device
+[[subscriptions.cloud]] # subscriptions.cloud[2]: has the same queue and device
 [subscriptions._topic] # subscriptions._topic: the name must begin with a letter
 nonPersistent = true
 transforms = [{ plugin = "window" }] # subscriptions._topic.transforms[0].plugin: is a processor
