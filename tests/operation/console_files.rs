@@ -44,7 +44,7 @@ async fn all_files_are_served_as_written_with_their_type() {
             "js" => "text/javascript; charset=utf-8",
             "css" => "text/css; charset=utf-8",
             "svg" => "image/svg+xml",
-            _ => panic!("add the type of {path} here and in gateway/crates/admin/src/console.rs"),
+            _ => panic!("add the type of {path} here and in gateway/crates/assets/src/console.rs"),
         };
         for (name, value) in [
             ("content-type", content_type),
