@@ -94,7 +94,7 @@ impl OwnedQueue {
         }
     }
 
-    /// Fills in the versions, which an earlier step may have uploaded.
+    /// Fills in the versions of the plugins, which an earlier step may have uploaded.
     pub(super) async fn resolve_plugins(
         &self,
         app: &Gateway,
@@ -108,7 +108,7 @@ impl OwnedQueue {
         Ok(SubscriptionExtension { filters, transforms, metadata, ..SubscriptionExtension::default() })
     }
 
-    /// The queue of a new subscription exists only once that is stored.
+    /// Stores the queue's quota and time to live. Store the subscription first, because that creates a new one's queue.
     pub(super) async fn store_limits(&self, app: &Gateway, tenant: &Tenant, name: &str) -> Result<(), ApiError> {
         match app.routes.topic_owned_by(tenant, name) {
             Some(key) if app.topics.topic_settings(&key) != self.settings => {

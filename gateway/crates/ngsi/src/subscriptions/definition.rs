@@ -77,7 +77,8 @@ impl SubscriptionDefinition {
 /// Validates a subscription of the caller's tenant, except for whether it may connect to its endpoint. It changes nothing,
 /// but stores a context that it fetches (`ngsi.fetch_contexts`).
 ///
-/// It checks the caller's rights even if nothing changes, because a dry run would otherwise confirm the guess of a secret.
+/// The caller must be allowed to change the subscription even if nothing changes. Otherwise a dry run would confirm the
+/// guess of a secret to a user who may not change it.
 /// Unlike the API, it accepts an `expiresAt` that has passed, so that a site file does not become invalid by waiting.
 pub(super) async fn prepare(
     app: &NgsiApp,
