@@ -47,9 +47,13 @@ impl TestDecoder {
         results.per_message.into_iter().flatten().collect()
     }
 
+    /// The most threads whose shares of a batch are interleaved. On a busy machine, a use can become slow and continue
+    /// on another thread, which is not parallel work.
     async fn threads_used(&self, count: usize, sources: usize) -> usize {
         let outcomes = self.decode(count, sources, "").await;
-        outcomes.iter().map(|(_, thread)| thread).collect::<HashSet<_>>().len()
+        let threads = |range: &[(_, thread::ThreadId)]| range.iter().map(|(_, id)| *id).collect::<HashSet<_>>();
+        let spanning = |at| threads(&outcomes[..=at]).intersection(&threads(&outcomes[at..])).count();
+        (0..outcomes.len()).map(spanning).max().unwrap_or(0)
     }
 }
 
